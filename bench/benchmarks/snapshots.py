@@ -8,7 +8,7 @@ import os
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from itertools import pairwise
@@ -41,6 +41,7 @@ AGES = (
     (100, 30, (at_most("p99_ms", 1_000),)),
     (100, 120, (at_most("backlog_seconds", 2),)),
 )
+WORKER_VARIABLES = {"BENCH_DEFAULT_LIMITS": "1", "PGOPTIONS": "-c pg_stat_statements.track=top"}
 EXACTLY_ONCE = (at_most("missing", 0), at_most("duplicates", 0))
 _STATEMENTS = """SELECT COALESCE(sum(total_exec_time), 0),
 COALESCE(sum(shared_blks_hit + shared_blks_read), 0)
@@ -74,28 +75,45 @@ def compare_ages(run: Run) -> Iterator[Result]:
                 usual[per_second] = _measure_last_period(stage, per_second, seconds)
             # A worker may update the state rows differently once it has noticed the dead rows.
             age = timedelta(seconds=NOTICEABLE_EVENTS / per_second)
-            slowed[per_second] = _measure_at_age(run, per_second, age, seconds // 2, like=usual[per_second])
+            with _age_database(run, per_second, age, like=usual[per_second]) as stage:
+                slowed[per_second] = _measure_last_period(stage, per_second, seconds // 2)
         before = usual[per_second]
         age = timedelta(minutes=run.size(minutes, 1))
-        metrics = _measure_at_age(run, per_second, age, seconds, like=slowed[per_second])
+        with _age_database(run, per_second, age, like=slowed[per_second]) as stage:
+            metrics = _measure_last_period(stage, per_second, seconds)
+            if (per_second, minutes, targets) == AGES[-1]:
+                restart = _measure_restart(stage, per_second, seconds)
         for name in ("p50", "sql", "pg_cpu"):
             metrics[f"usual_{name}_ms"] = before[f"{name}_ms"]
             metrics[f"{name}_ratio"] = round(metrics[f"{name}_ms"] / before[f"{name}_ms"], 2)
         yield Result(f"old_snapshot_{per_second}_per_s_{minutes}_min", metrics, (*targets, *EXACTLY_ONCE))
+    yield Result("old_snapshot_restart", restart, (at_most("last_backlog_seconds", 2), at_most("missing", 0)))
 
 
-def _measure_at_age(
-    run: Run, per_second: int, age: timedelta, seconds: int, *, like: dict[str, Any]
-) -> dict[str, Any]:
-    """Measure under a snapshot of this age, in which the state rows were updated as in the result `like`."""
+@contextlib.contextmanager
+def _age_database(run: Run, per_second: int, age: timedelta, *, like: dict[str, Any]) -> Iterator[Stage]:
+    """Yield a stage with a snapshot of this age, whose state rows were updated as in the result `like`."""
     with run.stage() as stage, psycopg.connect(stage.url) as holder:
         endpoint_ids = _add_customers(stage)
         holder.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         holder.execute("SELECT 1")
-        add_dead_rows(
-            endpoint_ids, per_second, age, StateUpdates(like["state_updates"], like["heap_only_share"])
-        )
-        return _measure_last_period(stage, per_second, seconds)
+        updates = StateUpdates(like["state_updates"], like["heap_only_share"])
+        add_dead_rows(endpoint_ids, per_second, age, updates)
+        yield stage
+
+
+def _measure_restart(stage: Stage, per_second: int, seconds: int) -> dict[str, Any]:
+    """Stop the worker for the first two of six periods, and return the backlog at the end of each."""
+
+    def restart(period_number: int) -> None:
+        if period_number == 2:
+            with patch.dict(os.environ, WORKER_VARIABLES):
+                stage.worker.start()
+
+    stage.worker.stop()
+    periods, totals = _emit_steadily(stage, per_second, seconds, 6, after_period=restart)
+    backlogs = [period["backlog_seconds"] for period in periods]
+    return {"backlog_seconds": backlogs, "last_backlog_seconds": backlogs[-1], **totals}
 
 
 def hold_backup_open(run: Run) -> Iterator[Result]:
@@ -135,7 +153,7 @@ def _add_customers(stage: Stage) -> list[int]:
 def _start_worker(stage: Stage) -> None:
     """Start a worker with the default limits, whose statements are timed, and let it see every endpoint."""
     _query("CREATE EXTENSION pg_stat_statements")
-    with patch.dict(os.environ, BENCH_DEFAULT_LIMITS="1", PGOPTIONS="-c pg_stat_statements.track=top"):
+    with patch.dict(os.environ, WORKER_VARIABLES):
         start_chosen_worker(stage)
     filling.commit_events([customer.tenant for customer in workload.list_customers()])
     stage.wake()
@@ -150,7 +168,12 @@ def _measure_last_period(stage: Stage, per_second: int, seconds: int) -> dict[st
 
 
 def _emit_steadily(
-    stage: Stage, per_second: int, period_seconds: int, period_count: int
+    stage: Stage,
+    per_second: int,
+    period_seconds: int,
+    period_count: int,
+    *,
+    after_period: Callable[[int], None] = lambda _: None,
 ) -> tuple[list[dict[str, Any]], dict[str, int]]:
     """Return the figures of each period, and how the healthy receivers' log differs from what was emitted."""
     customers = workload.list_customers()
@@ -167,6 +190,7 @@ def _emit_steadily(
         for number in range(1, period_count + 1):
             time.sleep(max(0.0, readings[0].at + number * period_seconds - time.monotonic()))
             readings.append(_read_costs(stage))
+            after_period(number)
         emissions = [emission for report in reports.result() for emission in report.emissions]
     expected = {emission.at for emission in emissions if customers[emission.customer].group == "healthy"}
     deadline = time.monotonic() + GRACE_SECONDS

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations, count
 
 import pytest
-from django.db import connections, transaction
+from django.db import OperationalError, connections, transaction
 from django.utils import timezone
 
 from tests.support.pipeline.delays import later
@@ -274,6 +274,21 @@ def test_complete_read_finds_the_cancellation_of_an_earlier_release():
     worker.bookmarks._next_read_at.clear()
     assert fan_out(worker) == [ALIAS]
     assert Delivery.objects.get().state == "cancelled"
+
+
+def test_worker_continues_if_a_complete_read_times_out(monkeypatch):
+    worker = start_worker()
+    emit_for("a")
+    worker.bookmarks._next_read_at.pop(ALIAS)
+    monkeypatch.setattr(bookmarks, "_COMPLETE_READ", "SELECT pg_sleep(60)")
+    execute(connections[ALIAS], "SET statement_timeout = '100ms'")
+    try:
+        with pytest.raises(OperationalError):
+            fan_out(worker)
+    finally:
+        execute(connections[ALIAS], "RESET statement_timeout")
+    assert fan_out(worker) == [ALIAS]
+    assert not select_pending(ALIAS).exists()
 
 
 def test_no_bookmark_is_kept_before_the_migration():

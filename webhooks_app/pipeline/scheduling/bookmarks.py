@@ -133,13 +133,15 @@ class Bookmarks:
             outbox=outbox_sql if alias in settings.OUTBOX_DATABASES else "TRUE, NULL, NULL",
             poll_time=_FIRST_POLL_TIME if alias == settings.DATABASE else "NULL",
         )
-        [row] = fetch_rows(alias, query)
+        started_at = time.monotonic()
+        try:
+            [row] = fetch_rows(alias, query)
+        finally:  # If the read exceeds the project's statement timeout, the next polls must do without it.
+            pause_seconds = max(MIN_READ_INTERVAL_SECONDS, get_check_pause(time.monotonic() - started_at))
+            self._next_read_at[alias] = time.monotonic() + pause_seconds
         read_at, history, snapshot, has_index, quarantined_ids, first_id, poll_time, done_at = row
-        seconds = (done_at - read_at).total_seconds()
-        self._discard(alias)
-        pause_seconds = max(MIN_READ_INTERVAL_SECONDS, get_check_pause(seconds))
-        self._next_read_at[alias] = time.monotonic() + pause_seconds
-        if seconds < SLOW_READ_SECONDS:
+        self._by_alias.pop(alias, None)
+        if (done_at - read_at).total_seconds() < SLOW_READ_SECONDS:
             self._quick_aliases.add(alias)
         elif has_index:
             now = transactions.parse_db_time(read_at)

@@ -41,6 +41,8 @@ AGES = (
     (100, 30, (at_most("p99_ms", 1_000),)),
     (100, 120, (at_most("backlog_seconds", 2),)),
 )
+# The rates and ages at which the worker is also stopped for a while.
+RESTARTS = ((100, 30), (100, 120))
 WORKER_VARIABLES = {"BENCH_DEFAULT_LIMITS": "1", "PGOPTIONS": "-c pg_stat_statements.track=top"}
 EXACTLY_ONCE = (at_most("missing", 0), at_most("duplicates", 0))
 _STATEMENTS = """SELECT COALESCE(sum(total_exec_time), 0),
@@ -81,13 +83,18 @@ def compare_ages(run: Run) -> Iterator[Result]:
         age = timedelta(minutes=run.size(minutes, 1))
         with _age_database(run, per_second, age, like=slowed[per_second]) as stage:
             metrics = _measure_last_period(stage, per_second, seconds)
-            if (per_second, minutes, targets) == AGES[-1]:
-                restart = _measure_restart(stage, per_second, seconds)
-        for name in ("p50", "sql", "pg_cpu"):
-            metrics[f"usual_{name}_ms"] = before[f"{name}_ms"]
-            metrics[f"{name}_ratio"] = round(metrics[f"{name}_ms"] / before[f"{name}_ms"], 2)
-        yield Result(f"old_snapshot_{per_second}_per_s_{minutes}_min", metrics, (*targets, *EXACTLY_ONCE))
-    yield Result("old_snapshot_restart", restart, (at_most("last_backlog_seconds", 2), at_most("missing", 0)))
+            restart = (
+                _measure_restart(stage, per_second, seconds) if (per_second, minutes) in RESTARTS else None
+            )
+        for figure in ("p50", "sql", "pg_cpu"):
+            metrics[f"usual_{figure}_ms"] = before[f"{figure}_ms"]
+            metrics[f"{figure}_ratio"] = round(metrics[f"{figure}_ms"] / before[f"{figure}_ms"], 2)
+        name = f"old_snapshot_{per_second}_per_s_{minutes}_min"
+        yield Result(name, metrics, (*targets, *EXACTLY_ONCE))
+        if restart is not None:
+            yield Result(
+                f"{name}_restart", restart, (at_most("last_backlog_seconds", 2), at_most("missing", 0))
+            )
 
 
 @contextlib.contextmanager

@@ -96,6 +96,8 @@ class Endpoint(TolerantJsonModel):
     headers = models.JSONField(default=list, blank=True, help_text="Secret values are stored encrypted.")
     # The maximum number of concurrent requests.
     max_in_flight = models.PositiveSmallIntegerField(default=100)
+    # The number of concurrent requests that the receiver is known to handle.
+    min_in_flight = models.PositiveSmallIntegerField(null=True, blank=True)
     ordering = models.CharField(
         max_length=8, choices=Ordering, default=Ordering.NONE, db_default=Ordering.NONE.value
     )

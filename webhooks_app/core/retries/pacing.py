@@ -9,12 +9,16 @@ import math
 from dataclasses import dataclass
 from datetime import timedelta
 
+from ..matching.subscriptions import FIFO
 from .health import SLOW_MS, Responsiveness
 
 SLOW_SECONDS = SLOW_MS / 1000
 INITIAL_CONCURRENCY = 4
 # A receiver that is slow without a queue cannot prove any limit, and gets this one.
 SLOW_CONCURRENCY = 7
+# The maximum number of concurrent batches for an endpoint. Each batch keeps its bodies in memory, and a batch
+# for a message broker also uses a thread.
+MAX_BATCHES_IN_FLIGHT = 8
 # The share of the timeout that a receiver's queue may take.
 QUEUE_SHARE = 1 / 3
 # With a long timeout, a longer queue than this could exceed the timeout of the receiver's own proxy.
@@ -81,6 +85,19 @@ class Sample:
     def per_second(self) -> float:
         """The rate at which the endpoint completed requests."""
         return max(self.finished_count, self.success_count) / max(self.seconds, 0.001)
+
+
+def get_concurrency_limit(
+    adaptive_limit: int, *, max_in_flight: int, ordering: str, max_batch_size: int
+) -> int:
+    """Return how many requests an endpoint may have in flight.
+
+    ``adaptive_limit`` is the stored result of the other rules here, which also apply ``min_in_flight``.
+    """
+    if ordering == FIFO:
+        return 1
+    limit = min(adaptive_limit, max_in_flight)
+    return min(limit, MAX_BATCHES_IN_FLIGHT) if max_batch_size > 1 else limit
 
 
 def halve_concurrency(limit: int, cap: int) -> int:

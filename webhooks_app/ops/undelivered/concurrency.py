@@ -4,13 +4,13 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from ...core.batches import read_batch_options
+from ...core.retries.pacing import MAX_BATCHES_IN_FLIGHT
 from ...core.states import PENDING
 from ...core.text.texts import translatable
 from ...db.transactions import open_cursor
 from ...destinations.kinds import get_batch_limits
 from ...models import Endpoint
 from ...models.delivery import QUEUED_PRIORITIES
-from ...pipeline.scheduling.admission import MAX_BATCHES_IN_FLIGHT
 from ...pipeline.scheduling.poll_times import get_active_claims
 from ...pipeline.scheduling.states import EPOCH
 from .counts import HIDDEN_LIMIT_SQL, MAX_COUNTED

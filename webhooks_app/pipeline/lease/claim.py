@@ -67,8 +67,8 @@ PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 
 _ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_id, e.chosen_by_partner,
 e.deleted_at IS NOT NULL, t.suspended_at IS NOT NULL OR p.suspended_at IS NOT NULL, e.ordering,
-e.max_in_flight, e.revision, e.policy, e.policy_overrides, t.retention_days, e.rate_limit, e.url,
-e.kind, e.receipts IS TRUE, e.batch, t.rate_per_second, t.rate_burst FROM
+e.max_in_flight, e.min_in_flight, e.revision, e.policy, e.policy_overrides, t.retention_days, e.rate_limit,
+e.url, e.kind, e.receipts IS TRUE, e.batch, t.rate_per_second, t.rate_burst FROM
 webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = LOOKUP(e.tenant_id)
 LEFT JOIN webhooks_app_partner p ON p.id = LOOKUP(COALESCE(e.partner_id, t.partner_id)) WHERE {ids}"""
 _CLAIM = """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
@@ -87,6 +87,7 @@ class _EndpointRow(NamedTuple):
     suspended: bool
     ordering: str
     max_in_flight: int
+    min_in_flight: int | None
     revision: int
     policy: str
     overrides: str
@@ -190,6 +191,7 @@ def _build_snapshot(
         lookup_failed=tenancy is _UNAVAILABLE,
         ordering=row.ordering,
         max_in_flight=row.max_in_flight,
+        min_in_flight=row.min_in_flight,
         revision=row.revision,
         policy=adapt_policy(policy) if is_pull else policy,
         retention_days=tenancy.retention_days,

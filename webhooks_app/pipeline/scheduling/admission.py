@@ -14,7 +14,7 @@ from ...core.json import stored_json
 from ...core.matching.subscriptions import FIFO
 from ...core.retries.breaker import CLOSED, Admission, get_allowed_requests
 from ...core.retries.health import SLOW_MS
-from ...core.retries.pacing import INITIAL_CONCURRENCY, SLOW_CONCURRENCY
+from ...core.retries.pacing import INITIAL_CONCURRENCY, SLOW_CONCURRENCY, get_concurrency_limit
 from ...core.retries.policies import Policy
 from ...core.retries.rate import Rate
 from ...core.retries.retry import count_held_seconds
@@ -28,9 +28,6 @@ EndpointOwner = tuple[str | None, str | None]
 MAX_REQUESTS_PER_ENDPOINT = 50
 # The maximum number of deliveries in a lease. An atomic batch counts as one delivery.
 MAX_LEASE_SIZE = 200
-# The maximum number of concurrent batches for an endpoint that is a message broker, such as Kafka. Each batch
-# uses a thread and keeps its bodies in memory.
-MAX_BATCHES_IN_FLIGHT = 8
 # If a receiver responds within FAST_RESPONSE_MS, claiming a delivery takes longer than sending it. Each
 # request slot then claims several deliveries together and sends them in sequence.
 FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
@@ -79,6 +76,7 @@ class EndpointSnapshot:
     retention_days: int
     in_flight: int
     has_expired_claim: bool
+    min_in_flight: int | None = None
     lookup_failed: bool = False
     wants_receipts: bool = False
     is_pull: bool = False
@@ -166,11 +164,12 @@ class EndpointSnapshot:
     @property
     def concurrency_limit(self) -> int:
         """The maximum number of requests in flight. It is 1 for FIFO endpoints."""
-        if self.ordering == FIFO:
-            return 1
-        # `state.window` is the adaptive concurrency limit, which `core.retries.pacing` defines.
-        concurrency_limit = min(self.state.window, self.max_in_flight)
-        return min(concurrency_limit, MAX_BATCHES_IN_FLIGHT) if self.max_batch_size > 1 else concurrency_limit
+        return get_concurrency_limit(
+            self.state.window,
+            max_in_flight=self.max_in_flight,
+            ordering=self.ordering,
+            max_batch_size=self.max_batch_size,
+        )
 
     @property
     def remaining_concurrency(self) -> int:
@@ -182,7 +181,9 @@ class EndpointSnapshot:
         """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots."""
         if self.state.latency_ms is None:
             # Earlier releases also raised the limit after quick connection errors, which ended this state.
-            return min(self.state.window, self.max_in_flight) <= SLOW_CONCURRENCY
+            # A limit that starts at `min_in_flight` does not end it.
+            unproven_limit = max(SLOW_CONCURRENCY, self.min_in_flight or 0)
+            return min(self.state.window, self.max_in_flight) <= unproven_limit
         return self.is_slow
 
     @property

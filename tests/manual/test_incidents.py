@@ -120,7 +120,7 @@ class Internet:
         self._stack = stack
         self._context = authority.context(*(f"{label}.example.com" for label in self.LABELS))
         self._servers = []
-        stack.enter_context(name_server())
+        stack.enter_context(name_server()).ttl = 0  # The simulated clock does not expire cached responses.
         self.port = 0
         self._start_server()
 

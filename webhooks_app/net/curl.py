@@ -28,7 +28,7 @@ from ..runtime.cpu_time import CpuTimer
 from ..runtime.process import protect_from_forks
 from . import guard, tls, watchdog
 from .curl_options import CA_CACHE_SECONDS, get_bundle_version, set_fixed_options
-from .expiry import Deadlines
+from .expiry import Deadlines, Ipv6Deadlines
 from .guard import LookupResult, ResolutionError
 from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_interruption
 from .proxy import get_proxy, order_addresses
@@ -91,6 +91,7 @@ class Loop:
         # block ends.
         self._tls_blocked_until: dict[str, float] = {}
         self._deadlines = Deadlines()
+        self._ipv6_deadlines = Ipv6Deadlines()
         # The loop listens only while it waits in `run()`. The offset is the clock after the last wait.
         self._clock = InterruptionClock()
         self._clock.expect(0.0)
@@ -168,10 +169,13 @@ class Loop:
         now = monotonic()
         if self.open:
             seconds = min(seconds, MAX_UNOBSERVED_SECONDS)
-        until = min(now + seconds, self._timer_at or inf, self._deadlines.earliest())
+        until = min(
+            now + seconds, self._timer_at or inf, self._deadlines.earliest(), self._ipv6_deadlines.earliest()
+        )
         if events := self._wait_for_events(0.0 if self._calls else max(0.0, until - now)):
             with CpuTimer(partial(clock_gettime, pthread_getcpuclockid(threading.get_ident()))) as timer:
                 self._handle_events(events, timer)
+        self._ipv6_deadlines.expire(monotonic())
         while self._calls:
             self._calls.popleft()()
         if self._timer_at is not None and self._timer_at <= monotonic():
@@ -269,9 +273,12 @@ class Loop:
             self.call(partial(self._handle_dns_result, transfer, serial, lookup))
 
         try:
-            guard.start_lookup(transfer.target.host, self._options).add_done_callback(on_resolved)
+            lookup = guard.start_lookup(transfer.target.host, self._options)
         except OutOfResources as error:
             self._fail(transfer, error)
+        else:
+            lookup.add_done_callback(on_resolved)
+            self._ipv6_deadlines.add(lookup)
 
     def _handle_dns_result(self, transfer: Transfer, serial: int, lookup: Future[LookupResult]) -> None:
         if transfer.serial != serial or transfer.is_added:

@@ -1,9 +1,13 @@
 """The deadlines of the `curl` transport's requests, DNS lookups and response bodies."""
 
+from collections import deque
 from collections.abc import Iterator
+from concurrent.futures import Future
 from heapq import heappop, heappush
 from math import inf
+from time import monotonic
 
+from .guard import IPV6_WAIT_SECONDS, LookupResult, stop_waiting_for_ipv6
 from .transfer import Transfer
 
 
@@ -31,3 +35,29 @@ class Deadlines:
         while self.earliest() <= now:
             _, _, _, transfer = heappop(self._heap)
             yield transfer
+
+
+class Ipv6Deadlines:
+    """The times at which open DNS lookups stop waiting for IPv6 addresses."""
+
+    def __init__(self) -> None:
+        self._queue: deque[tuple[float, Future[LookupResult]]] = deque()
+
+    def add(self, lookup: Future[LookupResult]) -> None:
+        """Add a lookup that has just been started or joined."""
+        self._queue.append((monotonic() + IPV6_WAIT_SECONDS, lookup))
+
+    def earliest(self) -> float:
+        """Return the next deadline, or infinity if there is none."""
+        while self._queue:
+            deadline, lookup = self._queue[0]
+            if not lookup.done():
+                return deadline
+            self._queue.popleft()
+        return inf
+
+    def expire(self, now: float) -> None:
+        """Stop the waits whose deadlines are not later than `now`."""
+        while self.earliest() <= now:
+            _, lookup = self._queue.popleft()
+            stop_waiting_for_ipv6(lookup)

@@ -10,8 +10,9 @@ its URL lists. Only a broker URL can list more than one host.
 import errno
 import socket
 import threading
-from collections.abc import Iterable
-from concurrent.futures import Future
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import ip_address
 from time import monotonic
@@ -80,13 +81,21 @@ def resolve_and_validate(host: str, options: NetOptions, *, timeout: float) -> l
 
 
 def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
-    """Start a DNS lookup. Pass its result to `validate_lookup()`. Raises OutOfResources."""
+    """Start a DNS lookup. Pass its result to `validate_lookup()`. Raises OutOfResources.
+
+    Call `stop_waiting_for_ipv6()` if the lookup has not finished after IPV6_WAIT_SECONDS.
+    """
     addresses = get_static_addresses(host, options.static_hosts)
     if addresses is None:
         return _resolver.get().start_lookup(host)
     finished_lookup: Future[LookupResult] = Future()
     finished_lookup.set_result(LookupResult(addresses))
     return finished_lookup
+
+
+def stop_waiting_for_ipv6(lookup: "Future[LookupResult]") -> None:
+    """Finish a slow lookup with the host's IPv4 addresses, if they are known."""
+    _resolver.get().stop_waiting_for_ipv6(lookup)
 
 
 def validate_lookup(host: str, lookup_result: "LookupResult", options: NetOptions) -> list[str]:
@@ -175,6 +184,11 @@ def get_static_addresses(host: str, static_hosts: StaticHosts) -> tuple[str, ...
 # The timeout doubles with each try, so a lookup fails after about 8 seconds.
 INITIAL_DNS_TIMEOUT_SECONDS = 0.25
 MAX_DNS_TRIES = 5
+# No response is cached for longer, whatever its lifetime.
+MAX_CACHE_SECONDS = 30.0
+# How long to wait for IPv6 addresses if the IPv4 addresses are known. This allows for one lost packet.
+IPV6_WAIT_SECONDS = 0.5
+MAX_IPV4_SHARE_SECONDS = 10.0
 # A query that has not finished after this time is no longer shared.
 ABANDON_SECONDS = 60.0
 MAX_SHARED_QUERIES = 65_536
@@ -197,18 +211,37 @@ class LookupResult(NamedTuple):
 
 
 class Resolver:
-    """The DNS resolver of one process. Concurrent lookups of the same name share one query."""
+    """The DNS resolver of one process. Concurrent lookups of the same name share one query.
+
+    Each c-ares channel caches responses for up to an hour, and pycares has no option to shorten that. The
+    resolver therefore switches to a channel with an empty cache after MAX_CACHE_SECONDS. One channel is not
+    enough, because c-ares clears a cache in the background and the next lookup would overtake it. Channels
+    are reused, because they know which servers are down, and because pycares cannot destroy a channel in the
+    forked child of a process that has used pycares.
+    """
 
     def __init__(self) -> None:
+        # Held while a query is started, so that its channel cannot seem idle. Callbacks must not acquire it.
         self._lock = threading.Lock()
         self._lookups: SharedLookups[str, LookupResult] = SharedLookups(
             max_entries=MAX_SHARED_QUERIES, abandon_seconds=ABANDON_SECONDS
         )
         self._channel: pycares.Channel | None = None
+        self._switch_at = monotonic() + MAX_CACHE_SECONDS
+        self._empty_channels: list[pycares.Channel] = []
+        self._used_channels: list[pycares.Channel] = []
+        # The hosts whose IPv4 addresses can be in the current channel's cache.
+        self._ipv4_hosts: set[str] = set()
+        # For each open lookup of such a host, a function that requests only those addresses.
+        self._ipv4_fallbacks: dict[Future[LookupResult], Callable[[], None]] = {}
 
     def wait_for(self, host: str, timeout: float) -> tuple[str, ...]:
         """Return a host's addresses. Raises ResolutionError, or OutOfResources if no query can be sent."""
-        lookup_result = self.start_lookup(host).wait(timeout) or LookupResult(failure="dns_timeout")
+        lookup = self.start_lookup(host)
+        if timeout > IPV6_WAIT_SECONDS and lookup.wait(IPV6_WAIT_SECONDS) is None:
+            self.stop_waiting_for_ipv6(lookup)
+            timeout -= IPV6_WAIT_SECONDS
+        lookup_result = lookup.wait(timeout) or LookupResult(failure="dns_timeout")
         if lookup_result.failure:
             _open_socket().close()  # Raise OutOfResources if the cause is a lack of file descriptors.
             raise ResolutionError(lookup_result.failure)
@@ -216,43 +249,102 @@ class Resolver:
 
     def start_lookup(self, host: str) -> Lookup[LookupResult]:
         """Return the pending lookup for a host, or start one. Raises OutOfResources."""
-        channel = self._get_channel()
-        lookup, is_new = self._lookups.join(host)
-        if is_new:
-            try:
-                # The trailing dot makes the name absolute, so that search domains cannot turn it into an
-                # internal name.
-                channel.getaddrinfo(
-                    f"{host}.", None, type=socket.SOCK_STREAM, callback=partial(_finish_lookup, lookup)
+        with self._lock:
+            channel = self._get_channel()
+            lookup, is_new = self._lookups.join(host)
+            if not is_new:
+                return lookup
+            # The trailing dot makes the name absolute, so that search domains cannot turn it into an internal
+            # name.
+            query = partial(channel.getaddrinfo, f"{host}.", None, type=socket.SOCK_STREAM)
+            if host in self._ipv4_hosts:
+                self._ipv4_fallbacks[lookup] = partial(
+                    query, family=socket.AF_INET, callback=partial(_finish_with_ipv4, lookup)
                 )
+            try:
+                query(callback=partial(self._finish_lookup, host, lookup))
             except Exception:
-                lookup.finish(LookupResult(failure="failed"))
+                self._finish_lookup(host, lookup, None, None)
                 raise
-        return lookup
+            return lookup
+
+    def stop_waiting_for_ipv6(self, lookup: "Future[LookupResult]") -> None:
+        """Finish a slow lookup with the host's IPv4 addresses, if they are known.
+
+        Some DNS servers ignore AAAA queries (RFC 4074). c-ares stops repeating such a query when the response
+        to the A query arrives, but not if that response is in its cache.
+        """
+        with self._lock:
+            if request_ipv4 := self._ipv4_fallbacks.pop(lookup, None):
+                request_ipv4()
+
+    def _finish_lookup(
+        self,
+        host: str,
+        lookup: Lookup[LookupResult],
+        result: "pycares.AddrInfoResult | None",
+        error: int | None,
+    ) -> None:
+        self._ipv4_fallbacks.pop(lookup, None)
+        lookup_result = _parse_result(result, error)
+        if any(":" not in address for address in lookup_result.addresses):
+            self._ipv4_hosts.add(host)
+        # If the lookup has finished with IPv4 addresses, this only stops it from being shared.
+        with suppress(InvalidStateError):
+            lookup.finish(lookup_result)
 
     def _get_channel(self) -> "pycares.Channel":
         import pycares
 
-        with self._lock:
-            if self._channel is None:
-                try:
-                    self._channel = pycares.Channel(timeout=INITIAL_DNS_TIMEOUT_SECONDS, tries=MAX_DNS_TRIES)
-                except pycares.AresError as error:
-                    raise report_local_fault(error) from error
+        if self._channel is not None and monotonic() < self._switch_at:
             return self._channel
+        try:
+            channel = (
+                self._empty_channels.pop()
+                if self._empty_channels
+                else pycares.Channel(timeout=INITIAL_DNS_TIMEOUT_SECONDS, tries=MAX_DNS_TRIES)
+            )
+        except pycares.AresError as error:
+            if self._channel is None:
+                raise report_local_fault(error) from error
+            return self._channel  # Old responses are better than none.
+        if self._channel is not None:
+            self._used_channels.append(self._channel)
+        self._channel = channel
+        self._switch_at = monotonic() + MAX_CACHE_SECONDS
+        self._ipv4_hosts.clear()
+        self._clear_used_channels()
+        return channel
+
+    def _clear_used_channels(self) -> None:
+        """Clear the caches of the channels that have no open query. A later switch clears the others."""
+        import pycares
+
+        for channel in list(self._used_channels):
+            with suppress(pycares.AresError):
+                if channel.wait(0):
+                    channel.reinit()
+                    self._used_channels.remove(channel)
+                    self._empty_channels.append(channel)
 
 
-def _finish_lookup(
+def _finish_with_ipv4(
     lookup: Lookup[LookupResult], result: "pycares.AddrInfoResult | None", error: int | None
 ) -> None:
+    """Finish a lookup, and share its addresses until the query for both families ends."""
+    if result is not None and result.nodes:
+        seconds = min(MAX_IPV4_SHARE_SECONDS, *(node.ttl for node in result.nodes))
+        with suppress(InvalidStateError):  # The query for both families has ended first.
+            lookup.finish(_parse_result(result, error), cache_seconds=seconds)
+
+
+def _parse_result(result: "pycares.AddrInfoResult | None", error: int | None) -> LookupResult:
     import pycares
 
     if result is None:
         name = pycares.errno.errorcode.get(error or 0, "")
-        lookup.finish(LookupResult(failure=_ERROR_DETAILS.get(name, "failed")))
-    else:
-        nodes = result.nodes[:MAX_ADDRESSES]
-        lookup.finish(LookupResult(tuple(node.addr[0].decode() for node in nodes)))
+        return LookupResult(failure=_ERROR_DETAILS.get(name, "failed"))
+    return LookupResult(tuple(node.addr[0].decode() for node in result.nodes[:MAX_ADDRESSES]))
 
 
 _resolver = PerProcess(Resolver)

@@ -1,22 +1,50 @@
-"""A loopback DNS server whose behavior depends on the queried name."""
+"""A loopback DNS server whose behavior depends on the queried name and the address family."""
 
 import contextlib
 import socket
+import struct
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from ipaddress import ip_address
 
 from tests.support.plugins import network
 from webhooks_app.net import guard
 
 A = 1
-# Keyed by the first label. All other names resolve to 127.0.0.1.
+SOA = 6
+AAAA = 28
+# Keyed by the first label. All other names resolve to 127.0.0.1, unless they are in `NameServer.records`.
 CODES = {"unknown": 3, "broken": 2, "refused": 5}
 
 
+@dataclass(frozen=True)
+class Records:
+    """The response for one name and family. Without addresses, it has an SOA record with the lifetime."""
+
+    addresses: tuple[str, ...] = ()
+    ttl: int = 300
+    code: int = 0
+    is_silent: bool = False
+
+
+SILENT = Records(is_silent=True)
+
+
 class NameServer:
-    """A server that records queries and does not respond to names that start with `silent`."""
+    """A server that records queries and does not respond to names that start with `silent`.
+
+    Attributes:
+        records: The responses by name and record type.
+        ttl: The lifetime of all other responses, in seconds.
+        queries: The name and record type of each query.
+        asked: The name of each A query.
+    """
 
     def __init__(self) -> None:
+        self.records: dict[tuple[str, int], Records] = {}
+        self.ttl = 300
+        self.queries: list[tuple[str, int]] = []
         self.asked: list[str] = []
         self.responds_to_all = False
         # Called before the server responds.
@@ -41,12 +69,21 @@ class NameServer:
                 return
             name, end = _name(question)
             kind = int.from_bytes(question[end : end + 2])
+            self.queries.append((name, kind))
             if kind == A:
                 self.asked.append(name)
                 self.on_query()
-            first = name.partition(".")[0]
-            if self.responds_to_all or not first.startswith("silent"):
-                self._socket.sendto(_answer(question[: end + 4], kind, first), sender)
+            records = self.records.get((name, kind)) or self._get_default_records(name, kind)
+            if not records.is_silent:
+                self._socket.sendto(_build_response(question[: end + 4], kind, records), sender)
+
+    def _get_default_records(self, name: str, kind: int) -> Records:
+        first = name.partition(".")[0]
+        if first.startswith("silent") and not self.responds_to_all:
+            return SILENT
+        if first in CODES:
+            return Records(ttl=self.ttl, code=CODES[first])
+        return Records(("127.0.0.1",) if kind == A and first != "empty" else (), self.ttl)
 
 
 def _name(question: bytes) -> tuple[str, int]:
@@ -58,11 +95,18 @@ def _name(question: bytes) -> tuple[str, int]:
     return ".".join(labels).lower(), offset + 1
 
 
-def _answer(question: bytes, kind: int, first: str) -> bytes:
-    code = CODES.get(first, 0)
-    found = kind == A and not code and first != "empty"
-    record = b"\xc0\x0c\0\x01\0\x01\0\0\0\0\0\x04\x7f\0\0\x01" if found else b""
-    return question[:2] + bytes([0x81, 0x80 | code, 0, 1, 0, found, 0, 0, 0, 0]) + question[12:] + record
+def _build_response(question: bytes, kind: int, records: Records) -> bytes:
+    answers = [_build_record(kind, records.ttl, ip_address(text).packed) for text in records.addresses]
+    authority = []
+    if not answers and records.code in (0, CODES["unknown"]):
+        soa = b"\0\0" + struct.pack("!5I", 1, 3_600, 600, 86_400, records.ttl)
+        authority.append(_build_record(SOA, records.ttl, soa))
+    header = struct.pack("!5H", 0x8180 | records.code, 1, len(answers), len(authority), 0)
+    return b"".join([question[:2], header, question[12:], *answers, *authority])
+
+
+def _build_record(kind: int, ttl: int, data: bytes) -> bytes:
+    return b"\xc0\x0c" + struct.pack("!HHIH", kind, 1, ttl, len(data)) + data
 
 
 @contextlib.contextmanager

@@ -160,6 +160,12 @@ def test_allowed_host_may_have_a_private_address(app, settings, monkeypatch):
     [
         ("10.1.2.3", "(private); see the ALLOW_NETWORKS setting"),
         ("fc00::1", "; see the ALLOW_NETWORKS setting"),
+        ("fd00::ac11:2", "; see the ALLOW_NETWORKS setting"),
+        ("fd00::242:5db8:d822", "; see the ALLOW_NETWORKS setting"),
+        ("64:ff9b::5db8:d822", "; see the NAT64_PREFIXES setting"),
+        ("64:ff9b::a00:5", "; see the NAT64_PREFIXES setting"),
+        ("64:ff9b:1:fffe::5db8:d822", "; see the NAT64_PREFIXES setting"),
+        ("fd00:64::5db8:d822", "; see the NAT64_PREFIXES setting"),
         ("169.254.169.254", "the name resolves to a blocked address (cloud metadata)"),
         ("198.51.100.1", "the name resolves to a blocked address (denied by the operator)"),
     ],

@@ -23,7 +23,17 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from urllib.parse import quote
 
 from ..text.texts import translatable
-from .ssrf_ranges import BLOCKED_V4, BLOCKED_V6, GLOBAL_V6, ISATAP, METADATA, PRIVATE, RESERVED_NAMES, Row
+from .ssrf_ranges import (
+    BLOCKED_V4,
+    BLOCKED_V6,
+    GLOBAL_V6,
+    ISATAP,
+    METADATA,
+    NAT64,
+    PRIVATE,
+    RESERVED_NAMES,
+    Row,
+)
 
 Network = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
@@ -375,6 +385,7 @@ _METADATA_REASON, _DENIED_REASON = "cloud metadata", "denied by the operator"
 _BLOCKED_V4_TABLE = _build_table(BLOCKED_V4)
 _BLOCKED_V6_TABLE = _build_table(BLOCKED_V6)
 _GLOBAL_V6 = IPv6Network(GLOBAL_V6)
+_NAT64_NETWORKS = tuple(map(ip_network, NAT64))
 _METADATA_ADDRESSES = frozenset(ip_address(text) for text, _ in METADATA)
 
 
@@ -414,13 +425,26 @@ def _parse_and_check_address(text: str, networks: Networks) -> Address:
 
 def _check_address(address: Address, networks: Networks, rule: str) -> Address:
     if reason := _find_block_reason(address, networks):
-        setting = "" if reason in (_METADATA_REASON, _DENIED_REASON) else "ALLOW_NETWORKS"
+        setting = "" if reason in (_METADATA_REASON, _DENIED_REASON) else _suggest_address_setting(address)
         raise Refused(rule, f"the name resolves to a blocked address ({reason})", setting=setting)
     if _is_in_networks(address, networks.nat64):
         # A NAT64 gateway forwards to the IPv4 address in the low 32 bits, so that address must be allowed
         # too.
         _check_address(IPv4Address(int(address) & 0xFFFFFFFF), networks, rule)
     return address
+
+
+def _suggest_address_setting(address: Address) -> str:
+    """Return the setting for a blocked address. ALLOW_NETWORKS would not check an embedded IPv4 address."""
+    # With a network's own NAT64 prefix, the last 64 bits usually contain only a public IPv4 address.
+    interface_id = int(address) & 0xFFFFFFFFFFFFFFFF
+    embeds_public_address = (
+        address.version == 6
+        and interface_id <= 0xFFFFFFFF
+        and _find_in_table(interface_id, _BLOCKED_V4_TABLE) is None
+    )
+    is_nat64 = embeds_public_address or _is_in_networks(address, _NAT64_NETWORKS)
+    return "NAT64_PREFIXES" if is_nat64 else "ALLOW_NETWORKS"
 
 
 def _find_block_reason(address: Address, networks: Networks) -> str | None:

@@ -44,6 +44,9 @@ BLOCKED_V6: tuple[Row, ...] = (
     ("3fff::/20", "documentation"),
 )
 
+# The well-known and local-use NAT64 prefixes (RFC 6052 and RFC 8215).
+NAT64 = ("64:ff9b::/96", "64:ff9b:1::/48")
+
 # ISATAP interface identifiers (RFC 5214 6.1), which embed an IPv4 address in the low 32 bits.
 ISATAP = (0x00005EFE, 0x02005EFE)
 

@@ -325,16 +325,29 @@ def start_pool_process(**_: Any) -> None:
 
 
 @signals.worker_shutting_down.connect(dispatch_uid="webhooks_app.stop")
-def stop_claiming(**_: Any) -> None:
+def stop_claiming(how: str = "Warm", **_: Any) -> None:
     """Make all processes of the worker stop claiming, without waiting for the project's tasks.
 
     This runs in a signal handler of the main process, so it must not block or acquire a lock.
     """
     if _worker.pool is not None:
         _worker.pool.is_stopping = True
+        if how == "Cold":
+            _worker.pool.is_terminating = True
 
 
 @signals.worker_process_shutdown.connect(dispatch_uid="webhooks_app.drain")
+def drain_pool_process(**_: Any) -> None:
+    """Finish the work that a pool process has started, even if it receives another SIGTERM."""
+    if _worker.pool is None or "webhooks_app.worker.background" not in sys.modules:
+        drain()
+        return
+    from .worker.shutdown import ignore_sigterm
+
+    with ignore_sigterm(_worker.pool):
+        drain()
+
+
 @signals.worker_shutdown.connect(dispatch_uid="webhooks_app.drain")
 def drain(**_: Any) -> None:
     """Finish the work that this process has started, during a warm shutdown."""

@@ -3,10 +3,12 @@
 import os
 import signal
 import threading
+import time
 
 import pytest
 
 from scripts.servers.processes import wait_until
+from tests.e2e.host_tasks import HOLD
 from tests.e2e.invariants import check
 from tests.e2e.processes import ProcessError
 from tests.support.net.receiver import Reply
@@ -106,6 +108,52 @@ def test_sigterm_to_every_process_of_the_worker(stage):
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
     assert report.unrecorded_requests == 0
+
+
+def start_with_open_requests(stage, **options):
+    """Return a worker with four open requests, and the event that lets the receiver respond."""
+    release = threading.Event()
+    stage.receiver.on("a", Reply(gate=release))
+    stage.endpoint(policy_overrides={"total_timeout": 60.0})
+    worker = stage.worker(concurrency=1, **options)
+    stage.emit(4)
+    stage.until(lambda: stage.receiver.count("a") == 4, "requests hang")
+    return worker, release
+
+
+@pytest.mark.parametrize("first_signal", ["terminate", "terminate_all"])
+def test_repeated_sigterm_does_not_end_the_shutdown(stage, first_signal):
+    """Heroku can signal every process several times."""
+    worker, release = start_with_open_requests(stage)
+    getattr(worker, first_signal)()
+    for _ in range(3):
+        time.sleep(0.5)
+        worker.terminate_all()
+    release.set()
+    worker.wait(30)
+    assert stage.value("SELECT count(*) FROM webhooks_app_attempt WHERE status = 'succeeded'") == 4
+
+
+def test_repeated_cold_shutdown_does_not_wait_for_requests(stage):
+    """Celery then ends its pool processes with SIGTERM."""
+    worker, release = start_with_open_requests(stage)
+    worker.terminate()
+    stage.until(lambda: worker.said("Warm shutdown"), "the worker knows")
+    for _ in range(3):
+        if not wait_until(lambda: not worker.running, seconds=1.5):
+            os.kill(worker.pid, signal.SIGQUIT)
+    worker.wait(15)
+    release.set()
+    assert stage.value("SELECT count(*) FROM webhooks_app_attempt") == 0
+
+
+def test_time_limit_ends_a_process_with_open_requests(stage, tmp_path):
+    worker, release = start_with_open_requests(stage, arguments=["--time-limit", "1"])
+    (process,) = worker.children
+    stage.send(HOLD, str(tmp_path / "running"))
+    stage.until(lambda: process not in worker.children, "the process has ended", seconds=20)
+    release.set()
+    assert worker.said("Hard time limit")
 
 
 @pytest.mark.chaos

@@ -27,6 +27,7 @@ class PoolState(ctypes.Structure):
 
     Attributes:
         times: the schedule of the delivery loops.
+        is_terminating: the shutdown is cold, so SIGTERM must end a pool process.
         delivers: the worker consumes QUEUE_NAME.
         runs_jobs: the worker consumes the queue for jobs and inbound events.
     """
@@ -37,6 +38,7 @@ class PoolState(ctypes.Structure):
         ("leader_pid", ctypes.c_int64),
         ("times", SharedTimes),
         ("is_stopping", ctypes.c_bool),
+        ("is_terminating", ctypes.c_bool),
         ("delivers", ctypes.c_bool),
         ("runs_jobs", ctypes.c_bool),
     )
@@ -45,6 +47,7 @@ class PoolState(ctypes.Structure):
     leader_pid: int
     times: SharedTimes
     is_stopping: bool
+    is_terminating: bool
     delivers: bool
     runs_jobs: bool
 

@@ -1,13 +1,17 @@
 """Graceful shutdown of a worker process, under Celery or `webhooks_run`."""
 
 import logging
+import signal
+import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from .. import conf
 from ..pipeline.lease.claim import LEASE_MARGIN
 from .background import BackgroundThread
 from .loop import Worker
+from .pool import PoolState
 from .services import Service, list_started_threads
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -21,6 +25,30 @@ def get_drain_seconds() -> float:
     timeouts = [policy.total_timeout for policy in conf.policies().values()]
     longest = max(conf.current().POLICY_BOUNDS.max_total_timeout, *timeouts)
     return max(MIN_DRAIN_SECONDS, longest + LEASE_MARGIN.total_seconds())
+
+
+@contextmanager
+def ignore_sigterm(pool: PoolState) -> Iterator[None]:
+    """Keep SIGTERM from ending a pool process that is already exiting, unless the shutdown is cold.
+
+    Some platforms signal every process, and do so repeatedly. Celery's time limits are not affected, because
+    they follow SIGTERM with SIGKILL.
+    """
+    previous_handler = signal.getsignal(signal.SIGTERM)
+    if previous_handler is None or threading.current_thread() is not threading.main_thread():
+        yield  # Python cannot restore or set the handler.
+        return
+
+    def handle_sigterm(*_: object) -> None:
+        if pool.is_terminating:
+            signal.signal(signal.SIGTERM, previous_handler)
+            signal.raise_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, handle_sigterm)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
 def drain(services: Sequence[Service]) -> bool:

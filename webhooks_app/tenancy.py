@@ -10,7 +10,7 @@ A TENANCY class with these three methods replaces the Tenant model. Its instance
 
 A backend can also replace the rate in the Tenant model:
 
-    rate_limit_of(tenant_id) -> Mapping[str, float] | None
+    rate_limit_of(tenant_id) -> Mapping[str, float | Decimal | None] | None
 
 Two more methods let staff users see and search for names instead of IDs. A class can have only these:
 
@@ -31,7 +31,7 @@ from django.utils.module_loading import import_string
 
 from .conf import current
 from .core.ids import stringify_id
-from .core.retries.rate import Rate, parse_rate
+from .core.retries.rate import Rate, parse_rate_columns
 from .core.validation import InvalidValue
 from .db.callbacks import savepoint_if_atomic
 from .db.transactions import Tx, open_cursor
@@ -48,6 +48,10 @@ _BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 # The retention period that is used when a tenant's period cannot be looked up. It is so long that none of the
 # tenant's data expires or is deleted.
 UNKNOWN_RETENTION_DAYS = 15_000
+
+
+class InvalidTenantRate(InvalidValue):
+    """The TENANCY class returned an invalid rate."""
 
 
 def has_tenancy_backend() -> bool:
@@ -279,11 +283,12 @@ def resolve_tenant_rate(tenant_id: str | None, stored_rate: Rate | None = None) 
         return stored_rate
     value = _call_backend(backend, RATE_METHOD, tenant_id)
     try:
-        return parse_rate(value)
-    except InvalidValue as error:
+        return parse_rate_columns(value)
+    except InvalidValue as cause:
+        error = InvalidTenantRate(cause.path, cause.message)
         error.add_note(f"{RATE_METHOD}({tenant_id!r}) returned {value!r}.")
         error.add_note(_BACKEND_ERROR_NOTE)
-        raise
+        raise error from None
 
 
 def find_tenant_rate(alias: str, tenant_id: str | None, stored_rate: Rate | None) -> Rate | None:

@@ -1,6 +1,8 @@
 """A tenant's own rate replaces TENANT_RATE_LIMIT, according to what its receiver gets."""
 
 import math
+from decimal import Decimal
+from fractions import Fraction
 
 import pytest
 from django.db import connection
@@ -11,10 +13,12 @@ from tests.support.api import rows
 from tests.support.api.fixtures import api, known_hosts, tenants
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.tenancy import Host
-from webhooks_app import conf, endpoints
+from webhooks_app import conf, endpoints, tenancy
 from webhooks_app.checks.integrations import check_tenancy
+from webhooks_app.core.retries.rate import Rate
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Attempt, Tenant
+from webhooks_app.ops.doctor.deliveries import check_deliveries
 from webhooks_app.ops.undelivered.rate_limits import find_limiting_rate
 from webhooks_app.ops.undelivered.stalls import find_stalls
 
@@ -134,6 +138,49 @@ def test_failing_lookup_holds_only_that_tenant_and_is_reported(
     del RATES["acme"]
     wait(minutes=1)
     assert Attempt.objects.count() == 120
+
+
+@pytest.mark.parametrize(
+    ("result", "expected"),
+    [
+        ({"per_second": Decimal("2.50")}, Rate(2.5, 2.5)),
+        ({"per_second": Decimal("0.001"), "burst": Decimal(10)}, Rate(0.001, 10)),
+        ({"per_second": Fraction(30, 60)}, Rate(0.5, 1)),
+        ({"per_second": 5, "burst": None}, Rate(5, 5)),
+        ({"per_second": None, "burst": None}, None),
+        ({"per_second": None, "burst": 10}, None),
+        ({"per_second": None}, None),
+    ],
+    ids=str,
+)
+def test_class_can_return_column_values(configure, result, expected):
+    configure(TENANCY=f"{__name__}.Plans")
+    RATES["acme"] = result
+    assert tenancy.resolve_tenant_rate("acme") == expected
+
+
+@pytest.mark.parametrize(
+    ("result", "reason"),
+    [
+        ({"per_second": "fast"}, "per_second: must be a number"),
+        ({"per_second": True}, "per_second: must be a number"),
+        ({"per_second": Decimal("sNaN")}, "per_second: must be a number"),
+        ({"per_second": Decimal(0)}, "per_second: must be from"),
+        ({"per_second": None, "rate": 5}, "rate: unknown field"),
+        ({"burst": None}, "per_second: is required"),
+    ],
+    ids=str,
+)
+def test_doctor_names_an_invalid_rate(configure, wait, result, reason):
+    configure(TENANCY=f"{__name__}.Plans")
+    RATES["acme"] = result
+    EndpointFactory(tenant_id="acme")
+    emit_for("acme", 1)
+    wait(seconds=1)
+    for minutes in (1, 20):  # The delivery is overdue, and then stalled.
+        wait(minutes=minutes)
+        (finding,) = check_deliveries()
+        assert f"rate_limit_of() returned an invalid rate ({reason}" in finding.message
 
 
 def test_class_with_a_rate_needs_the_other_methods(configure):

@@ -2,8 +2,11 @@
 
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from decimal import Decimal
+from numbers import Real
 
 from ..validation import InvalidValue, check_number
 
@@ -41,6 +44,29 @@ def parse_rate(value: object) -> Rate | None:
         raise InvalidValue("per_second", "is required")
     checked = {name: check_number(name, item, *_LIMITS[name]) for name, item in value.items()}
     return Rate(checked["per_second"], checked.get("burst", max(1.0, checked["per_second"])))
+
+
+def parse_rate_columns(value: object) -> Rate | None:
+    """Like ``parse_rate()``, but also accept the values of decimal and nullable database columns.
+
+    A ``burst`` of None is the default, and a ``per_second`` of None means that there is no rate.
+    """
+    if not isinstance(value, Mapping):
+        return parse_rate(value)
+    if value.keys() <= _LIMITS.keys() and "per_second" in value and value["per_second"] is None:
+        return None
+    fields = {name: _convert_number(item) for name, item in value.items()}
+    if fields.get("burst") is None:
+        fields.pop("burst", None)
+    return parse_rate(fields)
+
+
+def _convert_number(value: object) -> object:
+    """Convert a number such as a Decimal to a float, and return any other value unchanged."""
+    if isinstance(value, Decimal | Real) and not isinstance(value, int):
+        with suppress(ValueError, OverflowError):
+            return float(value)
+    return value
 
 
 def clamp_rate(per_second: float | None, burst: float | None) -> Rate | None:

@@ -15,7 +15,7 @@ from ...models import Endpoint
 from ..old_snapshots import add_snapshot_advice
 from ..undelivered.backlog import find_oldest_due
 from ..undelivered.rate_limits import find_limiting_rate
-from ..undelivered.stalls import MAX_STALLS, Stall, find_stalls
+from ..undelivered.stalls import MAX_STALLS, Stall, check_owner, find_stalls
 from .database import REJECTED_WRITES_FIX
 from .finding import AffectedEndpoint, Finding, Level, ok, warning
 from .flow import DELAY_WARNING_THRESHOLD, format_worker_hint
@@ -89,6 +89,9 @@ def _check_overdue() -> Finding:
     if now - due_at <= DELAY_WARNING_THRESHOLD:
         return ok(SUBJECT, message)
     endpoint = Endpoint.objects.select_related("state").get(public_id=public_id)
+    if error := check_owner(alias, endpoint).error:
+        fix = "Search the workers' log for the error, and fix the class or its data. No event is lost."
+        return warning(SUBJECT, f"{message} because {error}", fix)
     if limit_name := find_limiting_rate(alias, endpoint, now):
         return warning(
             SUBJECT, f"{message} because of the {limit_name} rate limit", _RATE_LIMIT_HINTS[limit_name]

@@ -7,7 +7,7 @@ is one way to stall.
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, Subquery, When
 
@@ -22,6 +22,8 @@ from ...models import Attempt, Delivery, Endpoint
 from ...models.delivery import QUEUED_PRIORITIES
 from ...pipeline.record.write import UNAVAILABLE_BODY_DELAY
 from ...tenancy import (
+    RATE_METHOD,
+    InvalidTenantRate,
     build_suspension_filter,
     has_left_partner,
     has_tenancy_backend,
@@ -175,21 +177,40 @@ def _load_faults(alias: str, endpoints: list[Any]) -> dict[int, AttemptResult]:
 
 def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResult | None) -> Stall | None:
     """Return the stall with its cause, or None if the TENANCY class has suspended the endpoint's owner."""
-    if has_tenancy_backend():
-        try:
-            # Workers make the same calls before they send.
-            with savepoint_if_atomic(alias):
-                if is_suspended(endpoint.tenant_id, endpoint.partner_id):
-                    return None
-                resolve_retention_days(endpoint.tenant_id)
-                resolve_tenant_rate(endpoint.tenant_id)
-                has_left_partner(endpoint.tenant_id, endpoint.chosen_by_partner, None)
-        except Exception as error:
-            if not is_tenancy_backend_error(error):
-                raise
-            return Stall(endpoint, since, TENANCY_STALL, f"the TENANCY class raised {type(error).__name__}")
+    owner = check_owner(alias, endpoint)
+    if owner.is_suspended:
+        return None
+    if owner.error:
+        return Stall(endpoint, since, TENANCY_STALL, owner.error)
     if fault is None or not is_sender_fault(fault.error, fault.detail):
         error_text = "workers cannot read the payloads, look up the tenant or open connections"
         return Stall(endpoint, since, error=error_text if endpoint.state.blocked_at else "")
     code = f"{fault.error}: {fault.detail}" if fault.detail else fault.error
     return Stall(endpoint, since, explain_failure(fault) or UNKNOWN_STALL, f"attempts fail with {code}")
+
+
+class OwnerCheck(NamedTuple):
+    """What the TENANCY class says about an endpoint's owner. `error` describes its fault for operators."""
+
+    is_suspended: bool = False
+    error: str = ""
+
+
+def check_owner(alias: str, endpoint: Endpoint) -> OwnerCheck:
+    """Make the calls to the TENANCY class that workers make before they send to an endpoint."""
+    if not has_tenancy_backend():
+        return OwnerCheck()
+    try:
+        with savepoint_if_atomic(alias):
+            if is_suspended(endpoint.tenant_id, endpoint.partner_id):
+                return OwnerCheck(is_suspended=True)
+            resolve_retention_days(endpoint.tenant_id)
+            resolve_tenant_rate(endpoint.tenant_id)
+            has_left_partner(endpoint.tenant_id, endpoint.chosen_by_partner, None)
+    except InvalidTenantRate as error:
+        return OwnerCheck(error=f"the TENANCY class's {RATE_METHOD}() returned an invalid rate ({error})")
+    except Exception as error:
+        if not is_tenancy_backend_error(error):
+            raise
+        return OwnerCheck(error=f"the TENANCY class raised {type(error).__name__}")
+    return OwnerCheck()

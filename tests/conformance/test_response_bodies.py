@@ -114,3 +114,36 @@ def test_invalid_bytes_do_not_break_pages_or_lists(
     page = reverse("admin:webhooks_app_attempt_change", args=[str(attempt.pk)])
     assert admin_client.get(page).status_code == 200
     assert admin_client.get(reverse("admin:webhooks_app_attempt_changelist")).status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("charset", "message", "other_header_count"),
+    [("iso-8859-1", "Ungültige Größe", 0), ("Shift_JIS", "署名が無効です", 30)],
+)
+def test_declared_charset_is_used(
+    endpoint: Endpoint,
+    emit: Emit,
+    consumer: Consumer,
+    admin_client: Client,
+    charset: str,
+    message: str,
+    other_header_count: int,
+):
+    """The Content-Type header is stored even if the headers before it exceed the limit."""
+    headers = [f"X-Filler-{number}: {'x' * 50}" for number in range(other_header_count)]
+    consumer.always = reply(
+        "400 Bad", message.encode(charset), *headers, f"Content-Type: text/plain; {charset=!s}"
+    )
+    emit()
+    (attempt,) = attempts()
+    assert bytes(attempt.reply_body) == message.encode(charset)
+    key = create_api_key(
+        operator("command", "tests"), scope="tenant", scope_id="acme", permissions=["webhooks:read"]
+    )
+    path = f"/webhooks/v1/webhooks/{endpoint.public_id}/attempts"
+    response = Client().get(path, HTTP_AUTHORIZATION=f"Bearer {key.key}")
+    assert response.json()["data"][0]["reply"]["body"] == message
+    for model, pk in (("attempt", attempt.pk), ("delivery", attempt.delivery_id)):
+        html = admin_client.get(reverse(f"admin:webhooks_app_{model}_change", args=[pk])).content.decode()
+        assert message in html
+        assert "\ufffd" not in html

@@ -11,7 +11,7 @@ from django.db import transaction
 
 from tests.support.actions.builders import OPERATOR
 from tests.support.clocks import replace_time_function
-from tests.support.net.servers import OK, Connection, Server
+from tests.support.net.servers import Connection, Server, reply
 from webhooks_app import emit
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.management.commands import webhooks_listen
@@ -22,7 +22,7 @@ SECRET = "whsec_" + "QUJD" * 8
 
 def respond(connection: Connection) -> None:
     connection.read()
-    connection.write(OK)
+    connection.write(reply("200 OK", "Grüße".encode("latin-1"), "Content-Type: text/plain; charset=latin1"))
 
 
 @pytest.mark.django_db(transaction=True)
@@ -50,6 +50,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
     assert (event["type"], event["data"], event["tenant_id"]) == ("order.paid", {"n": 1}, "acme")
     assert json.loads(second[1])["id"] != event["id"]
     assert out.getvalue().count("order.paid") == 2
+    assert "200 Grüße" in out.getvalue()
 
 
 def test_errors_are_reported(monkeypatch: pytest.MonkeyPatch):

@@ -278,6 +278,24 @@ def test_login_and_csrf_token_are_required(visitor: Enter) -> None:
     assert csrf_client.post(f"{ROOT}{endpoint.public_id}/pause/").status_code == 403
 
 
+def test_response_is_shown_in_its_charset(customer_client: Client) -> None:
+    endpoint = rows.endpoint(tenant_id="acme")
+    delivery = rows.delivery(endpoint, attempts=1, last_error="status_4xx")
+    attempt = rows.attempt(
+        endpoint,
+        delivery,
+        status="failed",
+        error="status_4xx",
+        http_status=400,
+        reply_headers=[["Content-Type", "text/plain; charset=iso-8859-1"]],
+        reply_body="Ungültige Größe".encode("latin-1"),
+    )
+    for path in (f"tests/{attempt.public_id}/", f"deliveries/{delivery.public_id}/"):
+        page = customer_client.get(ROOT + path).content.decode()
+        assert "Ungültige Größe" in page, path
+        assert "\ufffd" not in page, path
+
+
 def test_untrusted_text_is_escaped(customer_client: Client) -> None:
     evil = "<script>alert(1)</script>"
     endpoint = rows.endpoint(tenant_id="acme", description=evil)

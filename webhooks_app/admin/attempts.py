@@ -10,6 +10,7 @@ from django.utils.html import format_html
 
 from ..actions.deliveries.periods import Period
 from ..core.ids import parse_id
+from ..core.text.charsets import convert_to_utf8
 from ..core.text.search import normalize_id, unwrap_ids
 from ..core.text.trimming import trim
 from ..models import Attempt, Delivery, Endpoint
@@ -227,4 +228,4 @@ class AttemptAdmin(ExportAdmin):
     @admin.display(description="response body (first bytes)")
     def reply_body_display(self, attempt: Attempt) -> str:
         """Return the response's first bytes, indented if they are JSON."""
-        return display.render_exact_body(attempt.reply_body)
+        return display.render_exact_body(convert_to_utf8(attempt.reply_body, attempt.reply_headers))

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ..core.addresses.ssrf import Refused
+from ..core.text.charsets import find_codec
 from ..core.text.untrusted import (
     MAX_SEARCH_BYTES,
     REDACTED_RESPONSE,
@@ -234,15 +235,16 @@ def sanitize_headers(
         return received
     kept = [(_sanitize_text(name), _sanitize_text(value)) for name, value in received]
     if len(kept) > MAX_HEADERS or _measure_headers(kept) > MAX_HEADER_BYTES:
-        kept = sorted(kept, key=_is_low_priority)[:MAX_HEADERS]
+        kept = sorted(kept, key=_rank_header)[:MAX_HEADERS]
     while _measure_headers(kept) > MAX_HEADER_BYTES:
         kept.pop()
     return tuple(kept)
 
 
-def _is_low_priority(header: tuple[str, str]) -> bool:
-    name, _ = header
-    return name.lower() not in _PRIORITY_HEADERS
+def _rank_header(header: tuple[str, str]) -> tuple[bool, bool]:
+    """Sort the priority headers first, and then a Content-Type without which the body is unreadable."""
+    name, value = header
+    return name.lower() not in _PRIORITY_HEADERS, find_codec(name, value) is None
 
 
 def _redact(text: str, secrets: Sequence[SecretFragment]) -> str:

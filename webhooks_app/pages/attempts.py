@@ -8,6 +8,7 @@ from django.utils.translation import gettext
 
 from ..core.errors.causes import Cause, format_status
 from ..core.states import AttemptResult
+from ..core.text.charsets import convert_to_utf8
 from ..core.text.untrusted import escape_unprintable
 from ..models import Attempt
 from ..ops.outages import FailureExplainer
@@ -62,8 +63,13 @@ def get_response_excerpt(attempts: Sequence[AttemptDetails]) -> str:
         if details.attempt.http_status != attempts[0].attempt.http_status:
             break
         if details.body or details.headers:
-            return texts.extract_error_message(details.attempt.reply_body)
+            return extract_response_message(details.attempt)
     return ""
+
+
+def extract_response_message(attempt: Attempt) -> str:
+    """Return the short error message in an attempt's response, or "" if it has none."""
+    return texts.extract_error_message(convert_to_utf8(attempt.reply_body, attempt.reply_headers))
 
 
 def describe_attempt(
@@ -111,7 +117,7 @@ def describe_attempt(
         cause,
         summary,
         response_headers,
-        body=texts.render_body(attempt.reply_body) if attempt.reply_body else "",
+        body=texts.render_body(convert_to_utf8(attempt.reply_body, headers)) if attempt.reply_body else "",
         request=request_display.format_head(attempt),
         request_note=request_display.describe_omissions(attempt),
         test_preview=request_display.preview_test(attempt),

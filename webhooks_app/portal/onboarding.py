@@ -20,7 +20,7 @@ from ..destinations.kinds import is_signed
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt, Endpoint
 from ..pages import texts
-from ..pages.attempts import describe_attempt
+from ..pages.attempts import describe_attempt, extract_response_message
 from ..pages.consumers import build_consumer_context
 from ..pages.readiness import get_page_status, is_ready
 from ..pages.verification import build_samples
@@ -127,7 +127,7 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         attempt=attempt,
         details=details,
         verdict=_judge_signature_test(attempt, details.cause) if is_forged else None,
-        response_excerpt=texts.extract_error_message(attempt.reply_body) if may_read else "",
+        response_excerpt=extract_response_message(attempt) if may_read else "",
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
         is_chat=endpoint.format in CHAT_FORMATS,

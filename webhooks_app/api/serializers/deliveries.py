@@ -11,6 +11,7 @@ from ...actions.endpoints.fields import MAX_ID_LENGTH
 from ...actions.jobs.bulk_retry import STATUSES as RETRYABLE_STATUSES
 from ...core.matching.subscriptions import MAX_PATTERN_LENGTH
 from ...core.states import ERRORS, UNDELIVERED_STATES, State
+from ...core.text.charsets import convert_to_utf8
 from ...core.text.export_formats import CSV, MEDIA_TYPES
 from ...core.text.search import MAX_SEARCH_LENGTH
 from ...models import Attempt as AttemptRow
@@ -220,7 +221,11 @@ class Attempt(serializers.Serializer):
         """
         if attempt.pk in self.context.get("hide_responses_of", ()):
             return None
-        body = bytes(attempt.reply_body).decode(errors="replace").replace("\0", "")
+        body = (
+            convert_to_utf8(attempt.reply_body, attempt.reply_headers)
+            .decode(errors="replace")
+            .replace("\0", "")
+        )
         headers = [{"name": name, "value": value} for name, value in attempt.reply_headers]
         return {"headers": headers, "body": body}
 

@@ -15,10 +15,11 @@ from ...core.json.strict_json import encode
 from ...core.matching.subscriptions import check_patterns, matches
 from ...core.signing import SigningKey, UnsignedRequest, sign_request
 from ...core.signing.keys import RANDOM_BYTES, Secret, SecretError, parse_key
+from ...core.text.charsets import convert_to_utf8
 from ...core.text.trimming import trim
 from ...core.text.untrusted import escape_unprintable
 from ...core.validation import InvalidValue
-from ...net.plain import Unreachable, send_request
+from ...net.plain import Unreachable, fetch, send_request
 from ..base import AppCommand
 
 API_KEY_VARIABLE = "WEBHOOKS_API_KEY"
@@ -103,10 +104,9 @@ class Command(AppCommand):
             "webhook-timestamp": str(request.timestamp),
         }
         try:
-            status, response = send_request(
-                "POST", receiver_url, {**headers, **dict(sign_request(request, [key]))}, body
-            )
-            result = f"{status} {response[:100].decode(errors='replace')}"
+            response = fetch("POST", receiver_url, {**headers, **dict(sign_request(request, [key]))}, body)
+            excerpt = convert_to_utf8(response.body[:100], response.headers.items()).decode(errors="replace")
+            result = f"{response.status} {excerpt}"
         except Unreachable as error:
             result = f"cannot be reached: {error}"
         self.stdout.write(escape_unprintable(f"{event['type']} {event['id']} → {result}"))

@@ -1,0 +1,64 @@
+"""A response is read in its declared charset, and otherwise as UTF-8."""
+
+import encodings
+import pkgutil
+
+import pytest
+
+from webhooks_app.core.text.charsets import convert_to_utf8
+from webhooks_app.core.text.untrusted import REDACTED_RESPONSE
+
+
+def convert(body: bytes, parameters: str) -> bytes:
+    return convert_to_utf8(body, [("Server", "charset=koi8-r"), ("content-TYPE", f"text/html{parameters}")])
+
+
+@pytest.mark.parametrize(
+    ("parameters", "codec", "text"),
+    [
+        ("; charset=iso-8859-1", "latin-1", "Ungültige Größe"),
+        ("; charset=iso-8859-1", "latin-1", "café"),
+        ("; charset=iso-8859-1", "cp1252", "“5 €”"),
+        (';level=1;CharSet="Windows-1251" ; a=b', "cp1251", "Ошибка"),
+        ("; charset=Shift_JIS", "cp932", "①署名が無効です"),
+        ("; charset=Windows-31J", "cp932", "署名"),
+        ("; charset=windows-874", "cp874", "ผิดพลาด"),
+        ("; charset=gb2312", "gbk", "簽名无效"),
+        ("; charset=iso-2022-jp", "iso2022_jp", "署名"),
+        ("; charset=utf-16", "utf-16", "Größe"),
+        ("; charset=UTF-16BE", "utf-16-be", "Größe"),
+        # Servers often declare a default that is wrong.
+        ("; charset=iso-8859-1", "utf-8", "Größe"),
+        ("; charset=us-ascii", "utf-8", "Größe"),
+        ("; charset=utf-16", "utf-8", REDACTED_RESPONSE),
+        ("; charset=utf-16", "utf-8", REDACTED_RESPONSE[:32]),
+    ],
+)
+def test_text_is_readable(parameters, codec, text):
+    assert convert(text.encode(codec), parameters).decode() == text
+
+
+@pytest.mark.parametrize(
+    "charset",
+    [
+        *("", "utf-8", "klingon", "\0", "ü", "x" * 500, "aliases", "a.b"),
+        *("base64", "rot13", "zlib", "idna", "punycode", "undefined", "charmap"),
+        *("unicode_escape", "raw_unicode_escape", "utf-7", "cp037"),
+    ],
+    ids=lambda charset: ascii(charset[:20]),
+)
+def test_other_charsets_leave_the_body_unchanged(charset):
+    body = "Größe \\ud800 +2AA-".encode() + b"\xff"
+    assert convert(body, f"; charset={charset}") == body
+
+
+def test_truncated_character_is_replaced():
+    assert convert("署名".encode("cp932")[:-1], "; charset=shift_jis").decode() == "署\ufffd"
+    assert convert("Größ".encode()[:-1], "; charset=latin1").decode(errors="replace") == "Grö\ufffd"
+
+
+def test_every_codec_gives_valid_utf8_or_the_original():
+    body = bytes(range(256)) + b"\0\xd8\0\0\\ud800+2AA-"
+    for module in pkgutil.iter_modules(encodings.__path__):
+        converted = convert(body, f"; charset={module.name}")
+        assert converted == body or converted.decode(), module.name

@@ -63,7 +63,7 @@ def execute(sql):
 
 @contextmanager
 def log_pages():
-    """Yield a list that gets the number of pages and the scans of each of this session's statements."""
+    """Yield a list that gets the number of pages and the scans of each statement of the connection."""
     pages = []
 
     def collect(notice):

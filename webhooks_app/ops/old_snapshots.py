@@ -56,7 +56,10 @@ def find_oldest_snapshot(alias: str) -> OldestSnapshot | None:
         # Some providers revoke access to these views. A warning would then be logged for every scrape.
         logger.info("Could not look for old snapshots in database %s (%s).", alias, type(error).__name__)
         return None
-    return OldestSnapshot(HolderKind(row[0]), *row[1:]) if row else OldestSnapshot()
+    if row is None:
+        return OldestSnapshot()
+    kind, *details = row
+    return OldestSnapshot(HolderKind(kind), *details)
 
 
 def add_snapshot_advice(fix: str, alias: str, now: datetime) -> str:

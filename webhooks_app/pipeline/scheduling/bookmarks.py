@@ -167,8 +167,8 @@ class Bookmarks:
         ORDER BY tenant_id, id LIMIT {limit}) AS entry ON TRUE"""
         # During a backlog, a limit could hide the lowest of the known IDs.
         rows = list(tx.query(*bookmark.bind(tx, query, limit if bookmark.backlog_id is None else None)))
-        history, snapshot, quarantined_ids = rows[0][:3]
-        entries = [row[3:] for row in rows if row[3] is not None]
+        history, snapshot, quarantined_ids, *_ = rows[0]
+        entries = [(entry_id, *others) for _, _, _, entry_id, *others in rows if entry_id is not None]
         if (moved := self._move(tx.alias, bookmark, history, snapshot)) is None:
             return None
         if len(entries) < limit:

@@ -2,6 +2,7 @@
 
 import socket
 import ssl
+import sys
 import threading
 from contextlib import closing
 from functools import partial
@@ -246,3 +247,38 @@ def test_timeout_retires_a_connection_whose_state_is_unknown(http2, authority, m
         assert send(b"ignored", SHORT_TIMEOUT)
         assert send(b"later", LONG_TIMEOUT) == ""
         assert (server.connections, loop.open) == (2, 1)
+
+
+def test_concurrent_uploads_do_not_hit_the_event_limit(http2, authority, monkeypatch):
+    monkeypatch.setattr(curl, "MAX_SOCKET_EVENTS", 20)
+    streams = []
+
+    def respond_after_the_last_upload(h2, stream_id, request):
+        streams.append(stream_id)
+        if request[1] == b"first" or len(streams) == 20:
+            while streams:
+                h2.send_headers(streams.pop(), HEADERS, end_stream=True)
+
+    server = http2(respond_after_the_last_upload)
+    rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
+    loop, ended = Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle))), list[AttemptResult]()
+    for bodies in ([b"first"], [b"x" * 250_000] * 20):
+        for body in bodies:
+            loop.start(request_to(server, body=body), ended.append)
+        while loop.open:
+            loop.run(1.0)
+    loop.close()
+    assert [result.error for result in ended] == [""] * 21
+
+
+def test_idle_handle_does_not_keep_a_large_body(http2, authority):
+    server = http2(lambda h2, stream_id, request: h2.send_headers(stream_id, HEADERS, end_stream=True))
+    rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
+    body = bytes(100_000)
+    references = sys.getrefcount(body)
+    with closing(Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
+        loop.start(request_to(server, body=body), lambda result: None)
+        while loop.open:
+            loop.run(1.0)
+        assert server.requests[0][1] == body
+        assert sys.getrefcount(body) == references

@@ -51,6 +51,8 @@ _MAX_HTTP1_HOSTS: Final = 4_096
 # The maximum number of epoll events on a socket during one response or handshake. Every event costs CPU time,
 # even if it carries little data.
 MAX_SOCKET_EVENTS: Final = 1_024
+# Uploads cause events too, and one HTTP/2 connection can carry many of them before its first response.
+UPLOAD_BYTES_PER_EVENT: Final = 4_096
 
 
 # The transfer that opened a socket, the value of `Transfer.serial` at that time, and the socket's host.
@@ -164,8 +166,8 @@ class Loop:
         else:
             self._resolve_host(transfer)
 
-    def run(self, seconds: float) -> None:
-        """Wait up to `seconds` for events and handle them."""
+    def run(self, seconds: float) -> bool:
+        """Wait up to `seconds` for events and handle them. Return whether there were any."""
         now = monotonic()
         if self.open:
             seconds = min(seconds, MAX_UNOBSERVED_SECONDS)
@@ -176,9 +178,11 @@ class Loop:
             with CpuTimer(partial(clock_gettime, pthread_getcpuclockid(threading.get_ident()))) as timer:
                 self._handle_events(events, timer)
         self._ipv6_deadlines.expire(monotonic())
+        has_worked = bool(events or self._calls)
         while self._calls:
             self._calls.popleft()()
         if self._timer_at is not None and self._timer_at <= monotonic():
+            has_worked = True
             self._timer_at = None
             self._multi.socket_action(pycurl.SOCKET_TIMEOUT, 0)
         self._collect_finished()
@@ -190,6 +194,11 @@ class Loop:
             if transfer.headers_complete and transfer.is_added:
                 transfer.deadline = min(transfer.deadline, monotonic() + self._options.body_timeout)
                 self._deadlines.add(transfer, transfer.deadline)
+        return has_worked
+
+    def count_unsent_bytes(self) -> int:
+        """Return how much of the open requests' large bodies has not been sent yet."""
+        return sum(transfer.count_unsent_bytes() for transfer in self._active_transfers)
 
     def _wait_for_events(self, seconds: float) -> list[tuple[int, int]]:
         self._clock.expect(seconds)
@@ -305,6 +314,7 @@ class Loop:
             self._evict_idle_host(host)
             return
         host.active_requests += 1
+        host.body_bytes += len(transfer.request.body)
         self._active_transfers.add(transfer)
         transfer.is_added = True
         self._multi.add_handle(transfer.handle)
@@ -332,7 +342,9 @@ class Loop:
             )
             self._event_counts[fd] += 1
             origin = self._socket_origins.get(fd)
-            if self._event_counts[fd] > MAX_SOCKET_EVENTS:
+            _, _, host = origin or (None, 0, None)
+            upload_events = host.body_bytes // UPLOAD_BYTES_PER_EVENT if host else 0
+            if self._event_counts[fd] > MAX_SOCKET_EVENTS + upload_events:
                 self._abort_connection(fd, origin, "too_large")
                 continue
             self.active_socket = fd, timer, cpu_time
@@ -433,6 +445,7 @@ class Loop:
             self._remove_handle(transfer)
         transfer.serial += 1
         self.open -= 1
+        transfer.drop_large_body()
         if transfer.request.certificates is None:
             self._idle_transfers.append(transfer)
         else:  # The handle is discarded so that no other request uses its certificates.
@@ -460,6 +473,7 @@ class Loop:
     def _remove_handle(self, transfer: Transfer) -> None:
         self._multi.remove_handle(transfer.handle)
         transfer.host.active_requests -= 1
+        transfer.host.body_bytes -= len(transfer.request.body)
         self._evict_idle_host(transfer.host)
         self._active_transfers.discard(transfer)
         transfer.is_added = False

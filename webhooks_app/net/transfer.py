@@ -3,6 +3,7 @@
 import re
 import socket
 from collections.abc import Callable, Hashable
+from dataclasses import replace
 from time import monotonic
 from typing import Any, Final
 
@@ -34,6 +35,8 @@ ResultCallback = Callable[[AttemptResult | OutOfResources], None]
 
 MAX_HEADERS: Final = 100
 MAX_LINE_BYTES: Final = 65_536
+# A larger body does not fit into libcurl's upload buffer.
+_SMALL_BODY_BYTES: Final = 16_384
 _STATUS_LINE = re.compile(rb"HTTP/(?:1\.[0-9]|2|3) ([1-9][0-9]{2})(?: [^\r\n]*)?\r?\n")
 # pycurl has no constants for these error codes.
 _STREAM_RESET: Final = 92
@@ -63,6 +66,7 @@ class HostState:
     Attributes:
         connections: The number of open connections.
         active_requests: The number of requests that libcurl is sending to the host.
+        body_bytes: The total size of their bodies.
         is_multiplexed: Whether the last response used HTTP/2, so that one connection can carry all requests.
         needs_http1: The host rejected a request over HTTP/2 and then responded to it over HTTP/1.1, or has
             sent headers that HTTP/2 forbids.
@@ -73,6 +77,7 @@ class HostState:
 
     __slots__ = (
         "active_requests",
+        "body_bytes",
         "connections",
         "generation",
         "is_multiplexed",
@@ -84,6 +89,7 @@ class HostState:
     def __init__(self, key: Hashable) -> None:
         self.key = key
         self.connections, self.active_requests, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
+        self.body_bytes = 0
         self.needs_http1 = False
         self.generation = 0
 
@@ -248,6 +254,17 @@ class Transfer:
             self._set_certificates(request.certificates)
         setopt(pycurl.HTTPHEADER, self.header_lines)
         setopt(pycurl.POSTFIELDS, request.body)
+
+    def count_unsent_bytes(self) -> int:
+        """Return how much of the body is left to send, or 0 if the body is small."""
+        size = len(self.request.body)
+        return size - int(self.handle.getinfo(pycurl.SIZE_UPLOAD_T)) if size > _SMALL_BODY_BYTES else 0
+
+    def drop_large_body(self) -> None:
+        """Forget a finished request's body if it is large, because an idle handle may never be used again."""
+        if len(self.request.body) > _SMALL_BODY_BYTES:
+            self.request = replace(self.request, body=b"")
+            self.handle.setopt(pycurl.POSTFIELDS, b"")
 
     def _set_certificates(self, certificates: Certificates) -> None:
         """Set the endpoint's client certificate and trusted CA certificates."""

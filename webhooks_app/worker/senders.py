@@ -30,6 +30,11 @@ SLOW_REQUEST_SECONDS = 0.01
 # cannot send those batches.
 MAX_BROKER_THREADS = 64
 IDLE_EXIT_SECONDS = 10.0
+# Connections that are always ready can keep the worker from its other work for this long. The handshakes of a
+# full lease take about as long with a quarter of a core.
+MAX_CATCH_UP_SECONDS = 4.0
+# The worker's other work takes this long between two waits only if it lacks CPU time or the database is slow.
+LONG_ABSENCE_SECONDS = 0.2
 
 
 class Senders(Protocol):
@@ -58,6 +63,7 @@ class CurlSenders:
         self._loop = loop
         self._is_woken = False
         self._worker_thread_id = 0
+        self._returned_at = time.monotonic()
         self._threads = FairThreads(MAX_BROKER_THREADS)
 
     def submit(self, steps: Steps[None]) -> None:
@@ -98,13 +104,28 @@ class CurlSenders:
             self._loop.call(_noop)
 
     def wait(self, seconds: float) -> None:
-        """Run the event loop until `wake()` is called or `seconds` have passed."""
+        """Run the event loop until `wake()` is called or `seconds` have passed, and it has caught up.
+
+        A handshake or an upload takes many iterations. If the worker started new requests between them, the
+        open ones would time out whenever CPU time is scarce.
+        """
         self._worker_thread_id = threading.get_ident()
+        away_seconds = time.monotonic() - self._returned_at
+        unsent_bytes = self._loop.count_unsent_bytes() if away_seconds >= LONG_ABSENCE_SECONDS else 0
         until = time.monotonic() + seconds
-        self._loop.run(0.0 if self._is_woken else seconds)
+        is_busy = self._loop.run(0.0 if self._is_woken else seconds)
         while not self._is_woken and (remaining := until - time.monotonic()) > 0:
-            self._loop.run(remaining)
+            is_busy = self._loop.run(remaining)
+        until = time.monotonic() + MAX_CATCH_UP_SECONDS
+        while is_busy and time.monotonic() < until:
+            is_busy = self._loop.run(0.0)
+        if unsent_bytes and self._loop.count_unsent_bytes() < unsent_bytes:
+            # An upload needs many round trips, so it gets as much time as the worker's other work has taken.
+            until = min(until, time.monotonic() + away_seconds)
+            while (remaining := until - time.monotonic()) > 0 and self._loop.count_unsent_bytes():
+                self._loop.run(remaining)
         self._is_woken = False
+        self._returned_at = time.monotonic()
 
     def close(self) -> None:
         """Close the connections."""

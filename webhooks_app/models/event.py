@@ -57,6 +57,9 @@ class Event(models.Model):
     outbox_alias = models.CharField(max_length=64, null=True)
     outbox_id = models.BigIntegerField(null=True)
     body = models.BinaryField(null=True)
+    # The size of the body in the outbox, which a worker needs before it loads the body. It is None if an
+    # earlier release stored the event.
+    body_bytes = models.IntegerField(null=True)
     # The endpoint that an operational event is about.
     about_endpoint_id = models.BigIntegerField(null=True, help_text="Never delivered to this endpoint.")
     replay_of = models.BigIntegerField(

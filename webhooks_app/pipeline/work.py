@@ -72,6 +72,7 @@ class ClaimedDelivery:
         dead_letter: for a dead letter, where and why the event failed, as JSON.
         batch: the atomic batch that the delivery belongs to.
         delayed_until: when the wait of a delayed or debounced delivery ended.
+        size: the bytes of memory that sending the event needs. It is an estimate until the body is loaded.
     """
 
     id: int
@@ -95,6 +96,7 @@ class ClaimedDelivery:
     dead_letter: str | None = None
     batch: UUID | str | None = None
     delayed_until: float | None = None
+    size: int = 0
 
     @property
     def is_ping(self) -> bool:
@@ -268,6 +270,10 @@ class Payload:
     is_cancelled: bool = False
     _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
+
+    def count_copies(self, options: FormatOptions) -> int:
+        """Return how often the body can be in memory while it is sent: as stored, filtered and formatted."""
+        return 1 if options is ENVELOPE and is_sent_as_stored(self.type, self.attributes) else 3
 
     def content(self, options: FormatOptions) -> Content:
         """Return the event in the requested format.

@@ -27,6 +27,7 @@ from ..models.delivery import BULK
 from ..net.transport import build_loop
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from ..pipeline.lease.claim import claim_deliveries, claim_due
+from ..pipeline.memory import count_extra_bytes
 from ..pipeline.reporting import announce, listeners
 from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.scheduling.scheduler_state import SchedulerState
@@ -58,8 +59,6 @@ MAX_RETRY_SECONDS = 5.0
 IDLE_CONNECTION_SECONDS = 10.0
 # A process that is not part of a pool has no shared schedule to check, and waits for up to this long.
 MAX_WAIT_SECONDS = 1.0
-# One in this many request slots is reserved for tenants that have no request in flight.
-RESERVED_SLOT_DIVISOR = 16
 
 
 class Worker:
@@ -90,12 +89,9 @@ class Worker:
         self._max_wait_seconds = MAX_WAIT_SECONDS if shared_times is None else CHECK_SECONDS
         self._scheduler = SchedulerState()
         self._recorder = Recorder(self.alias)
-        max_requests = self.senders.max_requests
         # The capacity is updated as requests start and finish, because recounting thousands of open requests
-        # would be slow. New and slow endpoints get at least one slot, or they could never prove to be fast.
-        self._capacity = Capacity(
-            max_requests, max(1, max_requests // 2), reserved_slots=max_requests // RESERVED_SLOT_DIVISOR
-        )
+        # would be slow.
+        self._capacity = Capacity.for_worker(self.senders.max_requests)
         self._bulk_in_flight = 0
         self._max_endpoints = MAX_LEASE_SIZE
         # A lower bound for the endpoints' poll times.
@@ -222,7 +218,7 @@ class Worker:
         """Wait for a wake-up or a result. Requests continue meanwhile."""
         self.senders.wait(min(max(0.0, seconds), self._max_wait_seconds))
         for endpoint, group in self._recorder.take_finished_groups():
-            self._capacity.release(endpoint)
+            self._capacity.release(endpoint, count_extra_bytes(endpoint, group))
             self._bulk_in_flight -= group[0].priority == BULK
 
     def _run_pass(self, due_ids: set[int]) -> None:
@@ -341,7 +337,8 @@ class Worker:
             in_flight = prepare_sending(self.alias, lease, self.configs, self.senders.wake)
             self._recorder.add(in_flight)
             for group in lease.groups:
-                self._capacity.acquire(lease.endpoints[group[0].endpoint_id])
+                endpoint = lease.endpoints[group[0].endpoint_id]
+                self._capacity.acquire(endpoint, count_extra_bytes(endpoint, group))
                 self._bulk_in_flight += group[0].priority == BULK
             for steps in in_flight.iter_send_steps(self.configs, self.is_stopping):
                 self.senders.submit(steps)

@@ -33,7 +33,7 @@ MAX_FAILURES = 3
 
 _COLUMNS = """id, event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject,
 environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}, {has_event},
-channels, {deliver}, {cancelled}, row_key"""
+channels, {deliver}, {cancelled}, row_key, length(body)"""
 # The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
 _HAS_EVENT = """(SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks_app_outboxentry.event_id)
@@ -74,6 +74,7 @@ class Entry:
     deliver_at: str | None = None
     cancelled_at: str | None = None
     row_key: str | None = None
+    body_bytes: int | None = None
 
 
 @cache

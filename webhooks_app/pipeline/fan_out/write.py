@@ -243,7 +243,7 @@ _TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, identity_id, owner_kind, owner_id, sequence, subject,
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,
-    fan_out_cursor, channels, deliver_at, cancelled_at, row_key""",
+    fan_out_cursor, channels, deliver_at, cancelled_at, row_key, body_bytes""",
 )
 
 
@@ -273,4 +273,5 @@ def _build_event_row(alias: str, event: PlannedEvent, fanned_out_at: datetime | 
         entry.deliver_at,
         entry.cancelled_at,
         entry.row_key,
+        entry.body_bytes,
     )

@@ -20,7 +20,6 @@ from uuid import UUID
 
 from ...core.retries.decide import check_deadlines
 from ...core.states import DEAD_LETTERED, EXHAUSTED, PENDING
-from ...db.dialect import Dialect
 from ...db.transactions import Tx
 from ...models import Delivery
 from ...models.delivery import DELAYED, ORDERED
@@ -31,11 +30,10 @@ from ..scheduling.admission import EndpointSnapshot
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..scheduling.states import EPOCH
 from ..work import SECONDS_PER_DAY, ClaimedDelivery, FailedDelivery, SendGroup
+from .rows import DeliveryRow, build_delivery, get_columns_sql
 
 MAX_FINISHED_PER_LEASE = 500
 
-_COLUMNS = """id, endpoint_id, event_id, attempts, step, deferrals, lapses, {occurred}, {created}, {started},
-{expires}, lease_token IS NOT NULL, lane, priority, {due_at}, dead_letter, batch, {delayed_until}"""
 _UNCLAIMED = "(lease_until IS NULL OR lease_until < %(now)s)"
 _QUEUE = f"""webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND priority = %(priority)s
 AND state = 'pending' AND {_UNCLAIMED}"""
@@ -56,29 +54,6 @@ ORDER BY position, id"""
 
 # A delivery that can no longer be attempted, with its final state and error.
 _Unsendable = tuple[ClaimedDelivery, tuple[str, str]]
-
-
-class _DeliveryRow(NamedTuple):
-    """A row of `_COLUMNS`, with Unix timestamps. `due_at` is NULL in descheduled and finished rows."""
-
-    id: int
-    endpoint_id: int
-    event_id: int
-    attempts: int
-    step: int
-    deferrals: int
-    lapses: int
-    occurred_at: float
-    created_at: float
-    started_at: float
-    expires_at: float | None
-    has_lease_token: bool
-    lane: str | None
-    priority: int
-    due_at: float
-    dead_letter: str | None
-    batch: UUID | str | None
-    delayed_until: float | None
 
 
 class LeasedRow(NamedTuple):
@@ -159,7 +134,7 @@ def find_candidates(
     read_counts: dict[tuple[int, int], int] = {}
     rows = _read_queued(tx, candidates, read_limits, endpoints, now=now)
     for row in chain(_read_multi_tenant(tx, rows, read_limits, endpoints, now=now), rows):
-        delivery = _build_delivery(row, endpoints[row.endpoint_id])
+        delivery = build_delivery(row, endpoints[row.endpoint_id])
         queue_key = (row.endpoint_id, row.priority)
         if delivery.id in candidates.due_times.get(delivery.endpoint_id, ()):
             continue
@@ -206,12 +181,12 @@ def _restore_batch(tx: Tx, candidates: Candidates, endpoint: EndpointSnapshot, n
         return
     oldest = min(heads, key=lambda head: (head.due or 0.0, head.id))
     tx.execute(
-        _MEMBERS.format(columns=_get_columns_sql(tx.dialect)),
+        _MEMBERS.format(columns=get_columns_sql(tx.dialect)),
         {"now": now, "endpoint": endpoint.endpoint_id, "batch": oldest.batch},
     )
     members, blocked = list[ClaimedDelivery](), set[str | None]()
     for *columns, must_wait in tx.fetchall():
-        delivery = _build_delivery(_DeliveryRow._make(columns), endpoint)
+        delivery = build_delivery(DeliveryRow._make(columns), endpoint)
         if must_wait and delivery.lane is not None:
             blocked.add(delivery.lane)
         elif not (
@@ -284,7 +259,7 @@ def _read_group_heads(
             depth = max(depth, ceil(endpoint.max_batch_size / counts[endpoint_id]))
         by_depth.setdefault(depth, []).append(lane)
     for depth, same_depth in by_depth.items():
-        yield from read_heads(tx, same_depth, _get_columns_sql(tx.dialect), now, limit=depth).items()
+        yield from read_heads(tx, same_depth, get_columns_sql(tx.dialect), now, limit=depth).items()
 
 
 def _take_sendable(
@@ -295,7 +270,7 @@ def _take_sendable(
     for row in rows:
         if row.is_due_later or row.is_leased:
             return tuple(sendable), row
-        delivery = _build_delivery(_DeliveryRow._make(row.columns), endpoint)
+        delivery = build_delivery(DeliveryRow._make(row.columns), endpoint)
         if final_state := _get_final_state(delivery, endpoint, now):
             unsendable.append((delivery, final_state))
         else:
@@ -305,18 +280,6 @@ def _take_sendable(
     return tuple(sendable), None
 
 
-@cache
-def _get_columns_sql(dialect: Dialect) -> str:
-    return _COLUMNS.format(
-        occurred=dialect.epoch_sql("occurred_at"),
-        created=dialect.epoch_sql("created_at"),
-        started=dialect.epoch_sql("COALESCE(started_at, created_at)"),
-        expires=dialect.epoch_sql("expires_at"),
-        due_at=dialect.epoch_sql("due_at"),
-        delayed_until=dialect.epoch_sql("delayed_until"),
-    )
-
-
 def _read_queued(
     tx: Tx,
     candidates: Candidates,
@@ -324,7 +287,7 @@ def _read_queued(
     endpoints: Mapping[int, EndpointSnapshot],
     *,
     now: datetime,
-) -> list[_DeliveryRow]:
+) -> list[DeliveryRow]:
     """Release the delayed deliveries that are due, and return the earliest of the other deliveries."""
     rows = _read_earliest(tx, read_limits, endpoints, now)
     now_timestamp = now.timestamp()
@@ -340,15 +303,15 @@ def _read_queued(
 
 def _read_earliest(
     tx: Tx, read_limits: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
-) -> list[_DeliveryRow]:
+) -> list[DeliveryRow]:
     """Return the earliest unclaimed deliveries of each priority, due or not.
 
     The query reads one row more than `read_limits` allows, which shows whether more deliveries exist.
     """
     reads = [(key, _get_first_due_time(endpoints[key], now), limit + 1) for key, limit in read_limits.items()]
-    query = _EARLIEST.format(columns=_get_columns_sql(tx.dialect))
+    query = _EARLIEST.format(columns=get_columns_sql(tx.dialect))
     return list(
-        map(_DeliveryRow._make, tx.query_for_each(query, {"now": now}, _PRIORITIES, (_READ_TYPES, reads)))
+        map(DeliveryRow._make, tx.query_for_each(query, {"now": now}, _PRIORITIES, (_READ_TYPES, reads)))
     )
 
 
@@ -360,12 +323,12 @@ def _get_first_due_time(endpoint: EndpointSnapshot, now: datetime) -> datetime:
 
 def _read_multi_tenant(
     tx: Tx,
-    rows: Sequence[_DeliveryRow],
+    rows: Sequence[DeliveryRow],
     read_limits: Mapping[int, int],
     endpoints: Mapping[int, EndpointSnapshot],
     *,
     now: datetime,
-) -> Iterator[_DeliveryRow]:
+) -> Iterator[DeliveryRow]:
     """Yield deliveries to send before those in `rows`, for multi-tenant endpoints with a backlog.
 
     The rows are chosen round-robin by tenant, so that a burst from one tenant does not delay other tenants.
@@ -387,7 +350,7 @@ def _read_multi_tenant(
 
 def _read_round_robin(
     tx: Tx, queue_key: tuple[int, int], size: int, *, since: datetime, now: datetime
-) -> list[_DeliveryRow]:
+) -> list[DeliveryRow]:
     """Read the due deliveries of the tenants that are next in the round-robin order.
 
     After each full round of tenants, the function returns no rows once. That lease then claims the oldest
@@ -399,7 +362,7 @@ def _read_round_robin(
         return []
     endpoint_id, priority = queue_key
     tx.execute(
-        _ROUND_ROBIN.format(columns=_get_columns_sql(tx.dialect)),
+        _ROUND_ROBIN.format(columns=get_columns_sql(tx.dialect)),
         {
             "endpoint": endpoint_id,
             "priority": priority,
@@ -413,32 +376,7 @@ def _read_round_robin(
     if len(rows) == size:
         *_, last_turn = rows[-1]
         cursors[queue_key] = last_turn
-    return [_DeliveryRow._make(columns) for *columns, _turn in rows]
-
-
-def _build_delivery(row: _DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDelivery:
-    return ClaimedDelivery(
-        id=row.id,
-        endpoint_id=row.endpoint_id,
-        event_id=row.event_id,
-        attempts=row.attempts,
-        step=row.step,
-        deferrals=row.deferrals,
-        # `lapses` counts expired leases. If the row still has a lease token, its previous lease expired.
-        lapses=row.lapses + bool(row.has_lease_token),
-        occurred=row.occurred_at,
-        created=row.created_at,
-        started=row.started_at,
-        expires=row.expires_at,
-        generation=endpoint.state.generation,
-        priority=row.priority,
-        lane=row.lane,
-        held=endpoint.get_paused_or_suspended_seconds(row.started_at),
-        due=row.due_at,
-        dead_letter=row.dead_letter,
-        batch=row.batch,
-        delayed_until=row.delayed_until,
-    )
+    return [DeliveryRow._make(columns) for *columns, _turn in rows]
 
 
 def _finish_unsendable(
@@ -497,15 +435,15 @@ def read_leases(tx: Tx, endpoint: EndpointSnapshot, ids: Collection[int]) -> lis
         return []
     # With more conditions, the database might scan the endpoint's backlog instead of using the primary key.
     rows = tx.query(
-        f"""SELECT {_get_columns_sql(tx.dialect)}, state, CAST(lease_token AS text),
+        f"""SELECT {get_columns_sql(tx.dialect)}, state, CAST(lease_token AS text),
         {tx.dialect.epoch_sql("lease_until")} FROM webhooks_app_delivery WHERE id IN %(ids)s ORDER BY id""",
         {"ids": ids},
     )
     parse_token = cache(UUID)
     return [
-        LeasedRow(_build_delivery(row, endpoint), token and parse_token(token), until)
+        LeasedRow(build_delivery(row, endpoint), token and parse_token(token), until)
         for *columns, state, token, until in rows
-        if state == PENDING and (row := _DeliveryRow._make(columns)).endpoint_id == endpoint.endpoint_id
+        if state == PENDING and (row := DeliveryRow._make(columns)).endpoint_id == endpoint.endpoint_id
     ]
 
 
@@ -517,7 +455,7 @@ def claim_one(
     A pending delivery gets a due time, so that workers find it if this claim expires.
     """
     tx.execute(
-        f"""SELECT {_get_columns_sql(tx.dialect)}, state FROM webhooks_app_delivery
+        f"""SELECT {get_columns_sql(tx.dialect)}, state FROM webhooks_app_delivery
         WHERE id = %(id)s AND endpoint_id = %(endpoint)s AND {_UNCLAIMED}""",
         {"id": delivery_id, "endpoint": endpoint.endpoint_id, "now": now},
     )
@@ -530,4 +468,4 @@ def claim_one(
         {"token": token, "until": until, "now": now, "id": delivery_id},
     )
     *columns, state = row
-    return replace(_build_delivery(_DeliveryRow._make(columns), endpoint), trigger="manual", state=state)
+    return replace(build_delivery(DeliveryRow._make(columns), endpoint), trigger="manual", state=state)

@@ -12,7 +12,14 @@ from itertools import chain, cycle, islice
 from typing import TypeVar
 
 from ...models.delivery import BULK
-from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
+from ..memory import count_extra_bytes, count_fitting_bodies
+from ..scheduling.admission import (
+    MAX_LEASE_BYTES,
+    MAX_LEASE_SIZE,
+    MAX_REQUESTS_PER_ENDPOINT,
+    Capacity,
+    EndpointSnapshot,
+)
 from ..scheduling.limits import Buckets
 from ..work import ISOLATE_AFTER_EXPIRED_LEASES, MAX_GROUP_SECONDS, SendGroup
 from .buffering import build_batch, is_buffering
@@ -100,8 +107,8 @@ def choose_groups(
         [build_ping(endpoints_by_id[endpoint_id])]
         for endpoint_id in probing_ids - candidates.by_endpoint.keys() - candidates.waiting
     ]
-    if buckets:
-        # Rotate the queues, so that a shared bucket's last tokens do not always go to the same endpoints.
+    if buckets or _exceeds_lease_bytes(queues, endpoints_by_id):
+        # Rotate the queues, so that the last tokens or bytes do not always go to the same endpoints.
         first = int(offset * len(queues))
         queues = queues[first:] + queues[:first]
     wanted = list(
@@ -118,6 +125,16 @@ def choose_groups(
                 )
         choice.groups = suspects[:1]
     return choice
+
+
+def _exceeds_lease_bytes(
+    queues: Sequence[Sequence[SendGroup]], endpoints: Mapping[int, EndpointSnapshot]
+) -> bool:
+    """Return whether some endpoint's first send group may not fit into the lease."""
+    groups = (queue[0] for queue in queues if queue and queue[0])
+    return (
+        sum(count_extra_bytes(endpoints[group[0].endpoint_id], group) for group in groups) > MAX_LEASE_BYTES
+    )
 
 
 def _fill_slots(
@@ -228,7 +245,8 @@ def _shorten_groups(
             if endpoint.max_batch_size > 1 and group[0].lapses == ISOLATE_AFTER_EXPIRED_LEASES:
                 # Isolating each event of a large batch would take too many leases.
                 isolation_limit = endpoint.max_batch_size // SUSPECT_BATCH_DIVISOR
-            yield group[: max(1, min(limit, isolation_limit))]
+            fitting_count = count_fitting_bodies(endpoint, (delivery.size for delivery in group))
+            yield group[: max(1, min(limit, isolation_limit, fitting_count))]
         else:
             yield group
 
@@ -260,19 +278,24 @@ def _apply_limits(
     capacity: Capacity,
     offset: float,
 ) -> None:
-    """Add the `wanted` groups to `choice`, as far as the free request slots and the rate limits allow."""
+    """Add the `wanted` groups to `choice`, as far as the free capacity and the rate limits allow."""
     remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk_slots, capacity.copy()
+    remaining_bytes = MAX_LEASE_BYTES
     rate_limited: set[int] = set()
     for group in wanted:
         endpoint_id = group[0].endpoint_id
-        if remaining <= 0 or endpoint_id in rate_limited or not capacity.has_slot_for(endpoints[endpoint_id]):
+        if remaining <= 0 or endpoint_id in rate_limited:
+            continue
+        endpoint = endpoints[endpoint_id]
+        extra_bytes = count_extra_bytes(endpoint, group)
+        if (extra_bytes and remaining_bytes <= 0) or not capacity.has_slot_for(endpoint, extra_bytes):
             continue
         is_bulk = group[0].priority == BULK and group[0].trigger != "probe"
         if is_bulk and bulk_slots <= 0:
             choice.waits.setdefault(endpoint_id, BULK_DELAY_SECONDS)
             continue
-        requested = group if endpoints[endpoint_id].atomic_batches else group[:remaining]
-        request_count = endpoints[endpoint_id].count_requests(len(requested))
+        requested = group if endpoint.atomic_batches else group[:remaining]
+        request_count = endpoint.count_requests(len(requested))
         tokens = buckets.take(endpoint_id, request_count) if buckets else request_count
         granted = requested if tokens == request_count else requested[:tokens]
         if tokens < request_count:
@@ -282,7 +305,8 @@ def _apply_limits(
         if granted:
             choice.groups.append(granted)
             remaining -= tokens
-            capacity.acquire(endpoints[endpoint_id])
+            remaining_bytes -= extra_bytes
+            capacity.acquire(endpoint, extra_bytes)
             bulk_slots -= is_bulk
 
 

@@ -35,6 +35,24 @@ FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
 # process has 256 slots by default, and 16 of them are reserved. One busy tenant stops at 192 slots, because
 # 192 = 4 * (64 - 16). That is almost a full lease, and leaves 64 slots for other owners.
 SLOTS_PER_FREE_SLOT = 4
+# One in this many request slots is reserved for tenants that have no request in flight.
+RESERVED_SLOT_DIVISOR = 16
+
+# The limits on memory keep a process with the default number of slots below 400 MiB.
+DEFAULT_SLOTS = 4_096
+# The memory of an open request. Most of it is its TLS connection, and INCLUDED_BYTES are for its bodies.
+SLOT_BYTES = 114_688
+INCLUDED_BYTES = 16_384
+# A tenant that has a request in flight starts no further one while the open requests use this much.
+MAX_OPEN_BYTES = 272 * 2**20
+# What a large request needs beyond its slot, its extra bytes, comes from a budget that owners share by the
+# same rule as the slots. The reserved part is for tenants that have no large request in flight, and suffices
+# for 600 events of the default maximum size.
+MAX_EXTRA_BYTES = 176 * 2**20
+RESERVED_EXTRA_BYTES = 144 * 2**20
+# A lease takes no further large requests after this many extra bytes. While the worker loads and signs them,
+# it cannot attend to its open requests.
+MAX_LEASE_BYTES = 8 * 2**20
 
 
 @dataclass(slots=True, kw_only=True)
@@ -207,7 +225,7 @@ class EndpointSnapshot:
 
 @dataclass(slots=True)
 class Capacity:
-    """The free request slots of a process, and the number of slots that each owner and tenant uses.
+    """The free request slots and memory of a process, and how much of them each owner and tenant uses.
 
     Attributes:
         slots: the number of free slots.
@@ -221,6 +239,10 @@ class Capacity:
         slow_used_by_endpoint: the same slots, by endpoint ID.
         used_by_tenant: the slots in use, by the endpoint's own tenant ID and partner ID. Each tenant of a
             partner is counted separately, and so are the partner's own endpoints.
+        open_bytes: the free part of MAX_OPEN_BYTES. It can be negative.
+        extra_bytes: the free part of MAX_EXTRA_BYTES.
+        bytes_by_owner: the extra bytes in use, with the keys of `used_by_owner`.
+        bytes_by_tenant: the same bytes, with the keys of `used_by_tenant`.
     """
 
     slots: int
@@ -231,19 +253,40 @@ class Capacity:
     slow_used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
     slow_used_by_endpoint: Counter[int] = field(default_factory=Counter)
     used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
+    open_bytes: int = MAX_OPEN_BYTES
+    extra_bytes: int = MAX_EXTRA_BYTES
+    bytes_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
+    bytes_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
 
-    def has_slot_for(self, endpoint: EndpointSnapshot) -> bool:
+    @classmethod
+    def for_worker(cls, slots: int) -> "Capacity":
+        """Return the capacity of an idle worker. Each slot beyond the default number adds to its memory."""
+        added_bytes = max(0, slots - DEFAULT_SLOTS) * SLOT_BYTES
+        return cls(
+            slots,
+            # New and slow endpoints get at least one slot, or they could never prove to be fast.
+            max(1, slots // 2),
+            reserved_slots=slots // RESERVED_SLOT_DIVISOR,
+            open_bytes=MAX_OPEN_BYTES + added_bytes,
+            extra_bytes=MAX_EXTRA_BYTES + added_bytes,
+        )
+
+    def has_slot_for(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> bool:
         """Return whether one more request to the endpoint may start.
 
         Some slots always stay free for other owners, because all receivers of an owner can start to hang at
         the same time, even if they were fast before.
         """
+        if extra_bytes and not self._has_memory_for(endpoint, extra_bytes):
+            return False
         # A partner's tenants share the partner's slots. The reserved slots keep one tenant with hanging
         # receivers from using all of them.
-        reserved = self.reserved_slots if self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] else 0
+        is_sending = self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] > 0
+        reserved = self.reserved_slots if is_sending else 0
         if endpoint.is_new_or_slow and not self._has_slow_slot_for(endpoint, self.slow_slots - reserved):
             return False
-        return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * (self.slots - reserved)
+        free_slots = min(self.slots - reserved, self.open_bytes // SLOT_BYTES) if is_sending else self.slots
+        return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_slots
 
     def _has_slow_slot_for(self, endpoint: EndpointSnapshot, free_slots: int) -> bool:
         """Return whether the endpoint may use one of the free slots of new and slow endpoints.
@@ -257,9 +300,34 @@ class Capacity:
             free_slots -= used_by_others + INITIAL_CONCURRENCY
         return self.slow_used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_slots
 
-    def acquire(self, endpoint: EndpointSnapshot) -> None:
-        """Mark one slot as used by the endpoint."""
+    def _has_memory_for(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
+        """Return whether a large request may start.
+
+        It must leave as much free as it takes, so that hanging batches cannot block single events.
+        """
+        free_bytes = self.extra_bytes
+        if free_bytes < 2 * extra_bytes:
+            return False
+        if self.bytes_by_tenant[endpoint.tenant_id, endpoint.partner_id]:
+            free_bytes -= RESERVED_EXTRA_BYTES
+        return self.bytes_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_bytes
+
+    def _add_bytes(self, endpoint: EndpointSnapshot, extra_bytes: int) -> None:
+        self.extra_bytes -= extra_bytes
+        for counts, key in (
+            (self.bytes_by_owner, endpoint.slot_owner),
+            (self.bytes_by_tenant, (endpoint.tenant_id, endpoint.partner_id)),
+        ):
+            counts[key] += extra_bytes
+            if not counts[key]:
+                del counts[key]
+
+    def acquire(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> None:
+        """Mark one slot and the extra bytes of its request as used by the endpoint."""
+        if extra_bytes:
+            self._add_bytes(endpoint, extra_bytes)
         self.slots -= 1
+        self.open_bytes -= SLOT_BYTES + extra_bytes
         self.used_by_owner[endpoint.slot_owner] += 1
         self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] += 1
         if endpoint.is_new_or_slow:
@@ -267,9 +335,12 @@ class Capacity:
             self.slow_used_by_owner[endpoint.slot_owner] += 1
             self.slow_used_by_endpoint[endpoint.endpoint_id] += 1
 
-    def release(self, endpoint: EndpointSnapshot) -> None:
-        """Free a slot that was acquired for the endpoint."""
+    def release(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> None:
+        """Free what was acquired for a request to the endpoint."""
+        if extra_bytes:
+            self._add_bytes(endpoint, -extra_bytes)
         self.slots += 1
+        self.open_bytes += SLOT_BYTES + extra_bytes
         tenant = endpoint.tenant_id, endpoint.partner_id
         counts: list[tuple[Counter[Any], Hashable]] = [
             (self.used_by_owner, endpoint.slot_owner),
@@ -292,4 +363,6 @@ class Capacity:
             slow_used_by_owner=self.slow_used_by_owner.copy(),
             slow_used_by_endpoint=self.slow_used_by_endpoint.copy(),
             used_by_tenant=self.used_by_tenant.copy(),
+            bytes_by_owner=self.bytes_by_owner.copy(),
+            bytes_by_tenant=self.bytes_by_tenant.copy(),
         )

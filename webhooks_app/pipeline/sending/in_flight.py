@@ -4,13 +4,12 @@ import logging
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError
 
-from ...core.batches import MAX_ARRAY_BYTES
 from ...db.transactions import run_transaction
 from ...destinations.base import SentRequest, Steps
 from ...destinations.config import EndpointConfig, load_configs
@@ -18,12 +17,13 @@ from ...exceptions import OutOfResources, ProxyUnavailable
 from ..events.payloads import build_payloads, read_payloads
 from ..events.unrenderable import mark_unrenderable
 from ..lease.probes import build_ping_payloads
+from ..memory import count_fitting_bodies
 from ..record.endpoints import Recorded
 from ..record.write import record_results, release_lease
 from ..reporting import announce
-from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, EndpointSnapshot
+from ..scheduling.admission import INCLUDED_BYTES, MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT
 from ..scheduling.limits import charge_bytes, count_size_tokens
-from ..work import MAX_BATCH_BYTES, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
+from ..work import ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 from .send import ConfigCache, build_lost_result, build_unsent_result, send_delivery, should_continue
 from .send_batch import send_in_rounds
 
@@ -38,8 +38,6 @@ LARGE_LEASE_SIZE = MAX_REQUESTS_PER_ENDPOINT
 BUSY_SECONDS = 0.01
 MAX_BUSY_SECONDS = 0.1
 MAX_BUSY_AGE_SECONDS = 0.25
-# The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
-MAX_WAITING_BYTES = 262_144
 
 
 class ResultsNotRecordedError(Exception):
@@ -308,7 +306,9 @@ def prepare_sending(
     """
     try:
         load_missing_configs(alias, lease, configs)
-        return InFlight(lease, load_payloads(alias, lease), notify)
+        payloads = load_payloads(alias, lease)
+        _correct_sizes(lease, payloads, configs)
+        return InFlight(lease, payloads, notify)
     except Exception:
         release_lease(alias, lease)
         raise
@@ -340,31 +340,34 @@ def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
     return {**payloads, **build_ping_payloads(deliveries, lease.endpoints, lease.claimed_at)}
 
 
-def _get_memory_limit(endpoint: EndpointSnapshot) -> float:
-    if endpoint.sends_arrays:
-        return MAX_ARRAY_BYTES
-    if endpoint.atomic_batches:
-        return inf  # The batch was limited in size when it was claimed, and must not be split.
-    return MAX_BATCH_BYTES if endpoint.max_batch_size > 1 else MAX_WAITING_BYTES
-
-
 def _defer_large_bodies(lease: Lease, payloads: dict[int, Payload]) -> None:
-    """Drop the bodies that exceed a send group's memory limit. A later lease loads them again."""
+    """Drop the bodies that exceed a send group's memory limit. A later lease loads them again.
+
+    This happens only if their sizes were unknown at the time of the claim.
+    """
     groups = lease.groups
     if all(len(group) == 1 for group in groups):
         return
+    sizes = {key: len(payload.body or b"") for key, payload in payloads.items()}
     kept_event_ids: set[int] = set()
     for group in groups:
-        waiting_bytes = 0
         endpoint = lease.endpoints[group[0].endpoint_id]
-        max_bytes = _get_memory_limit(endpoint)
-        for index, delivery in enumerate(group):
-            payload = payloads.get(delivery.event_id)
-            waiting_bytes += len(payload.body or b"") if index and payload else 0
-            if waiting_bytes > max_bytes:
-                break
-            kept_event_ids.add(delivery.event_id)
+        count = len(group)
+        if (
+            not endpoint.stores_batches
+        ):  # Such a batch was limited when it was claimed, and must not be split.
+            count = count_fitting_bodies(endpoint, (sizes.get(delivery.event_id, 0) for delivery in group))
+        kept_event_ids.update(delivery.event_id for delivery in group[:count])
     for group in groups:
         for delivery in group:
             if delivery.event_id not in kept_event_ids and (payload := payloads.get(delivery.event_id)):
                 payloads[delivery.event_id] = replace(payload, body=b"", is_deferred=True)
+
+
+def _correct_sizes(lease: Lease, payloads: Mapping[int, Payload], configs: ConfigCache) -> None:
+    """Replace the estimated size of each delivery with the memory that its loaded body needs."""
+    for delivery in lease.deliveries:
+        payload = payloads.get(delivery.event_id)
+        delivery.size = len(payload.body or b"") if payload else 0
+        if payload and delivery.size > INCLUDED_BYTES and (config := configs.get(delivery.endpoint_id)):
+            delivery.size *= payload.count_copies(config.format_options_at(delivery.created))

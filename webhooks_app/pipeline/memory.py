@@ -1,0 +1,33 @@
+"""How much memory the bodies of a send group need. `scheduling.admission` has the budget for it."""
+
+from collections.abc import Iterable
+from itertools import accumulate, islice
+from typing import Final
+
+from ..core.batches import MAX_ARRAY_BYTES
+from .scheduling.admission import INCLUDED_BYTES, EndpointSnapshot
+from .work import MAX_BATCH_BYTES, SendGroup
+
+# The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
+MAX_WAITING_BYTES: Final = 262_144
+
+
+def _get_memory_limit(endpoint: EndpointSnapshot) -> int:
+    if endpoint.sends_arrays:
+        return MAX_ARRAY_BYTES
+    return MAX_BATCH_BYTES if endpoint.max_batch_size > 1 else MAX_WAITING_BYTES
+
+
+def count_fitting_bodies(endpoint: EndpointSnapshot, sizes: Iterable[int]) -> int:
+    """Return how many of a send group's bodies may be in memory together. The first one always may."""
+    max_bytes = _get_memory_limit(endpoint)
+    return 1 + sum(total <= max_bytes for total in accumulate(islice(sizes, 1, None)))
+
+
+def count_extra_bytes(endpoint: EndpointSnapshot, group: SendGroup) -> int:
+    """Return the memory that a send group needs beyond what its request slot includes."""
+    size = group[0].size if len(group) == 1 else sum(delivery.size for delivery in group)
+    if endpoint.atomic_batches:
+        # A batch is cut to its limit when it is claimed. Its request holds a second copy of the bodies.
+        size = 2 * max(group[0].size, min(size, _get_memory_limit(endpoint)))
+    return max(0, size - INCLUDED_BYTES)

@@ -127,6 +127,8 @@ GUARDS = (
     "tests/e2e/test_smoke.py::*",
     "tests/e2e/test_run_command.py::*",
     "tests/e2e/test_kill.py::*",
+    # A backlog of large events.
+    "tests/large_events/test_backlogs.py::*",
     # A real worker on SQLite. `SQLITE_GUARDS` has the rest of the pipeline.
     "tests/e2e/test_sqlite.py::*",
     # The wheel, and the README's steps in a new project.
@@ -202,7 +204,7 @@ FOLDERS = {
         "runtime",
         "week",
     ),
-    "workers": ("bench", "e2e", "project", "tasks", "worker"),
+    "workers": ("bench", "e2e", "large_events", "project", "tasks", "worker"),
     "destinations": ("destinations", "net", "real_servers", "topics", "transports"),
     "interfaces": (
         "actions",
@@ -308,5 +310,9 @@ DISJOINT_PARTS = (
 REPEATING_PARTS = (
     SQLITE,
     Suite("grids", ORDINARY, ("tests/**/test_grid.py",), servers=ALL_SERVERS, variables={"GRID": "full"}),
+    # Its cells limit a worker's CPU time, so they do not share the machine with each other.
+    Suite(
+        "large_events", ORDINARY, ("tests/large_events",), processes=("-n", "0"), variables={"GRID": "full"}
+    ),
 )
 PARTS = {suite.name: suite for suite in (*DISJOINT_PARTS, *REPEATING_PARTS)}

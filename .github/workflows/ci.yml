@@ -57,6 +57,7 @@ jobs:
           - chaos
           - sqlite
           - grids
+          - large_events
           - newest
           - postgresql
     container:

@@ -17,6 +17,7 @@ OTHER_FOLDERS = {
     "e2e",
     "ecosystem",
     "hosts",
+    "large_events",
     "manual",
     "mysql",
     "project",

@@ -1,0 +1,185 @@
+"""Run a cell with a real worker that has the default limits."""
+
+import os
+import re
+import signal
+import threading
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from django.db import transaction
+from django.utils import timezone
+
+from scripts.servers.processes import wait_until
+from tests.e2e.run_command import run_command
+from tests.e2e.settings import ALIAS
+from webhooks_app import emit_many
+from webhooks_app.models import EndpointState
+
+from .cells import EVENTS_PER_BATCH
+from .receiver import SLOW_SECONDS
+
+DOMAIN = "customer.test"
+# A backlog must advance in each period. Only the first periods are observed, unless it must drain.
+PERIOD_SECONDS = 10
+PERIODS = 3
+MAX_PERIODS = 60
+# No hanging request times out while its cell is observed.
+HANGING_SECONDS = 300
+OTHER_TENANT = "other"
+OTHER_EVENT_BYTES = (1_000, 250_000)
+
+
+class Outcome(NamedTuple):
+    """What the receiver, the attempts and the operating system show.
+
+    Attributes:
+        idle_periods: The periods in which nothing arrived although events were waiting.
+        held: The sizes of the other tenant's events that hanging requests have held up.
+    """
+
+    arrived: int
+    events: int
+    seconds: int
+    idle_periods: int
+    attempts: int
+    failures: dict[str, int]
+    duplicates: int
+    peak_mib: int
+    hanging: int
+    held: list[int]
+
+
+def run_cell(cell, stage, receiver, *, drains):
+    """Queue the backlog, start the worker and observe it."""
+    stage.choice.constants.clear()
+    _add_endpoints(cell, stage, receiver.port)
+    events = _queue_backlog(cell, stage)
+    worker = run_command(stage) if cell.worker == "run" else stage.worker()
+    if cell.worker == "celery":
+        stage.tick(5)
+    pids = [worker.pid, *worker.children]
+    started = time.monotonic()
+    held = []
+    idle_periods = 0
+    with _limit_cpu(pids, cell.cpu):
+        if cell.receiver == "hanging":
+            _wait_for_last_request(stage, receiver)
+            held = _find_held_sizes(receiver)
+        else:
+            idle_periods = _observe(stage, receiver, len(events), MAX_PERIODS if drains else PERIODS)
+    attempts = dict(
+        stage.rows("SELECT concat(error, '/', detail), count(*) FROM webhooks_app_attempt GROUP BY 1")
+    )
+    arrivals = [receiver.arrivals[event_id] for event_id in events]
+    return Outcome(
+        arrived=sum(map(bool, arrivals)),
+        events=len(events),
+        seconds=round(time.monotonic() - started),
+        idle_periods=idle_periods,
+        attempts=sum(attempts.values()),
+        failures={error: count for error, count in attempts.items() if not error.startswith("/")},
+        duplicates=sum(count > 1 for count in arrivals),
+        peak_mib=max(map(_read_peak_mib, pids)),
+        hanging=receiver.hanging,
+        held=held,
+    )
+
+
+def _add_endpoints(cell, stage, port):
+    """Add endpoints whose receivers have been healthy at their full concurrency."""
+    options = {"policy_overrides": {"total_timeout": HANGING_SECONDS} if cell.receiver == "hanging" else {}}
+    if cell.sends_batches:
+        options["batch"] = {"max_events": EVENTS_PER_BATCH, "max_seconds": 1}
+    for number in range(cell.endpoints):
+        stage.endpoint(
+            tenant=f"t{number}", url=f"https://t{number}.{DOMAIN}:{port}/{cell.receiver}", **options
+        )
+    stage.endpoint(
+        tenant=OTHER_TENANT, url=f"https://{OTHER_TENANT}.{DOMAIN}:{port}/quick", policy_overrides={}
+    )
+    latency_ms = 1000 * SLOW_SECONDS if cell.receiver == "slow" else 100
+    EndpointState.objects.using(ALIAS).update(
+        window=100, latency_ms=latency_ms, last_success_at=timezone.now()
+    )
+
+
+def _emit(tenant, size, count):
+    items = [{"type": "order.paid", "data": {"text": "x" * size}, "tenant": tenant}] * count
+    with transaction.atomic(using=ALIAS):
+        return [event.id for event in emit_many(items)]
+
+
+def _queue_backlog(cell, stage):
+    """Emit the events, and return their IDs. The database adds their text, which is much quicker."""
+    events = [
+        event_id
+        for number in range(cell.endpoints)
+        for event_id in _emit(f"t{number}", 0, cell.events_per_endpoint)
+    ]
+    with transaction.atomic(using=ALIAS):
+        stage.rows("SELECT set_config('default_toast_compression', 'lz4', TRUE)")
+        stage.rows(
+            """UPDATE webhooks_app_outboxentry SET body = overlay(
+            body PLACING %s FROM position('"text":"' IN body) + 8 FOR 0) RETURNING id""",
+            b"x" * cell.event_bytes,
+        )
+    return events
+
+
+def _observe(stage, receiver, event_count, periods):
+    """Wait until the backlog has drained or the periods have passed. Return the number of idle ones."""
+    idle_periods = 0
+    for _ in range(periods):
+        before = len(receiver.arrivals)
+        for _ in range(2 * PERIOD_SECONDS):
+            time.sleep(0.5)
+            if len(receiver.arrivals) == event_count and not stage.open():
+                return idle_periods
+        idle_periods += len(receiver.arrivals) == before < event_count
+    return idle_periods
+
+
+def _wait_for_last_request(stage, receiver):
+    """Wait until the worker starts no further requests, but not until the first ones time out."""
+    stage.until(lambda: receiver.hanging, "the first request")
+    for _ in range(HANGING_SECONDS // 10):
+        before = receiver.hanging
+        time.sleep(5)
+        if receiver.hanging == before:
+            return
+
+
+def _find_held_sizes(receiver):
+    """Emit events for the other tenant, and return the sizes of those that do not arrive in time."""
+    sizes = {_emit(OTHER_TENANT, size, 1)[0]: size for size in OTHER_EVENT_BYTES}
+    wait_until(lambda: all(map(receiver.arrivals.get, sizes)), seconds=2 * PERIOD_SECONDS, every=0.1)
+    return [size for event_id, size in sizes.items() if event_id not in receiver.arrivals]
+
+
+@contextmanager
+def _limit_cpu(pids, cpu):
+    """Imitate a container's quota of a quarter of a core: stop the processes for 75 ms of every 100."""
+    has_ended = threading.Event()
+
+    def throttle():
+        while cpu == "quarter" and not has_ended.is_set():
+            for number, seconds in ((signal.SIGSTOP, 0.075), (signal.SIGCONT, 0.025)):
+                for pid in pids:
+                    with suppress(ProcessLookupError):
+                        os.kill(pid, number)
+                time.sleep(seconds)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
+
+
+def _read_peak_mib(pid):
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) // 1024

@@ -128,6 +128,8 @@ class _Options(TypedDict, total=False):
     authentication: Mapping[str, Any] | None
     # The maximum number of concurrent requests to the endpoint.
     max_in_flight: int
+    # The number of concurrent requests that the receiver is known to handle, however slowly it responds.
+    min_in_flight: int | None
     ordering: Literal["none", "fifo", "subject"]
     rate_limit: Mapping[str, float] | None
     # Send only the newest event of each type and subject: {"quiet_seconds": 30, "max_seconds": 300}.

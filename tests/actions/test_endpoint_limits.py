@@ -67,6 +67,32 @@ def test_fifo_allows_one_request_in_flight(given):
     assert paths(**given) == ["max_in_flight"]
 
 
+@pytest.mark.parametrize(
+    "given",
+    [
+        *({"min_in_flight": value} for value in (0, 1.5, True, "3", 101)),
+        {"min_in_flight": 1_001, "max_in_flight": 1_000},
+        {"min_in_flight": 2, "ordering": "fifo"},
+    ],
+)
+def test_invalid_min_in_flight_is_rejected(given):
+    assert paths(**given) == ["min_in_flight"]
+
+
+def test_invalid_max_in_flight_is_not_compared_with_the_minimum():
+    assert paths(min_in_flight=5, max_in_flight=0) == ["max_in_flight"]
+
+
+@pytest.mark.parametrize("changes", [{"max_in_flight": 29}, {"min_in_flight": 51}])
+def test_update_keeps_min_in_flight_within_the_maximum(changes):
+    endpoint = make_endpoint(min_in_flight=30, max_in_flight=50)
+    with pytest.raises(InvalidRequest) as caught:
+        update_endpoint(OPERATOR, endpoint, changes)
+    assert [path for path, _ in caught.value.errors] == list(changes)
+    updated = update_endpoint(OPERATOR, endpoint, {"min_in_flight": 29, "max_in_flight": 29}).endpoint
+    assert (updated.min_in_flight, updated.max_in_flight) == (29, 29)
+
+
 @pytest.mark.parametrize("value", ["FIFO", "random", "", 1, True, ["fifo"]])
 def test_unknown_ordering_is_rejected(value):
     [(path, message)] = get_errors(ordering=value)

@@ -85,6 +85,17 @@ def test_limits_can_be_changed_individually(boss: Client) -> None:
     assert endpoint.rate_limit == {"per_second": 2, "burst": 3}
 
 
+def test_min_in_flight_is_set_and_removed(boss: Client) -> None:
+    endpoint = rows.endpoint()
+    url = settings_url(endpoint.pk)
+    boss.post(url, form(boss, url, min_in_flight="30"))
+    assert Endpoint.objects.get().min_in_flight == 30
+    response = boss.post(url, form(boss, url, max_in_flight="29"))
+    assert list(response.context["form"].errors) == ["max_in_flight"]
+    boss.post(url, form(boss, url, min_in_flight="", max_in_flight="29"))
+    assert Endpoint.objects.values_list("min_in_flight", "max_in_flight").get() == (None, 29)
+
+
 def test_removed_policy_stays_selected(boss: Client) -> None:
     endpoint = rows.endpoint()
     Endpoint.objects.update(policy="vanished")

@@ -33,6 +33,7 @@ WEBHOOK = {
     "method": "POST",
     "headers": [{"name": "X-A", "value": "b", "secret": True}],
     "max_in_flight": 2,
+    "min_in_flight": 2,
     "ordering": "subject",
     "rate_limit": {"per_second": 5, "burst": 10},
     "debounce": {"quiet_seconds": 1, "max_seconds": 3600},

@@ -53,6 +53,7 @@ def test_create_with_required_fields(mine: Api) -> None:
         "headers": [],
         "authentication": None,
         "max_in_flight": 100,
+        "min_in_flight": None,
         "ordering": "none",
         "rate_limit": None,
         "debounce": None,

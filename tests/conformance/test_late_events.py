@@ -379,10 +379,33 @@ def test_concurrency_limit_is_explained(simulation, readers, options, limit, rea
     hold = health["concurrency_hold"]
     assert (hold["limit"], hold["latency_ms"], hold["reason"]) == (limit, 2_000, reason)
     assert advice in hold["fix"]
+    assert health["window"] == limit
     assert (health["limited_by"], health["cause"], health["undelivered"]["reason"]) == (None, None, "queued")
     for text in (*readers.read_endpoint(endpoint), *readers.read_delivery()):
         assert f"concurrent requests are limited to {limit}, and a response takes about 2,000 ms." in text
         assert advice in text
+
+
+@pytest.mark.parametrize(
+    ("options", "is_named"),
+    [
+        pytest.param({}, True, id="slow receiver"),
+        pytest.param({"state": {"idle_latency_ms": 500}}, True, id="apparent queue"),
+        pytest.param({"min_in_flight": 4}, True, id="at the minimum"),
+        pytest.param({"min_in_flight": 30}, False, id="after an overload"),
+        pytest.param({"max_in_flight": 4}, False, id="at the maximum"),
+        pytest.param(
+            {"events": 20, "batch": {"max_events": 2, "max_seconds": 5}, "state": {"window": 8}},
+            False,
+            id="at the maximum for batches",
+        ),
+    ],
+)
+def test_min_in_flight_is_named_if_it_would_help(simulation, readers, options, is_named):
+    endpoint = start_backlog(simulation, **options)
+    fix = readers.health(endpoint)["concurrency_hold"]["fix"]
+    for text in (fix, *readers.read_endpoint(endpoint), *readers.read_delivery()):
+        assert ("min_in_flight" in text) == is_named
 
 
 def assert_limit_is_not_blamed(readers, endpoint):

@@ -212,6 +212,11 @@ class DeliverySection(Section[Endpoint]):
             "max_in_flight": NumberField(
                 "Maximum concurrent requests", "If the ordering is fifo, this number must be 1."
             ),
+            "min_in_flight": NumberField(
+                "Minimum concurrent requests",
+                "How many requests the receiver is known to handle concurrently (min_in_flight). Only an "
+                "overload lowers the limit below this. Leave blank to rely on response times.",
+            ),
             "receipts": forms.BooleanField(
                 label="Require receipts",
                 required=False,

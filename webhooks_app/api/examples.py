@@ -102,6 +102,7 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "events": _WEBHOOK["events"],
     "http_status": 200,
     "max_in_flight": 100,
+    "min_in_flight": None,
     "name": "Orders",
     "paused": False,
     "policy": "standard",

@@ -15,6 +15,7 @@ from ..pipeline.scheduling.poll_times import get_active_claims
 from . import holds
 from .sample import Sample, sample_attempts
 from .undelivered.account import Account, load_account
+from .undelivered.concurrency import get_endpoint_concurrency
 from .waits import Waits, summarize_waits
 
 # The API's `lag` reports at most this many deliveries.
@@ -117,7 +118,7 @@ class Health:
     @property
     def window(self) -> int:
         """The current concurrency limit."""
-        return min(self.endpoint.state.window, self.endpoint.max_in_flight)
+        return get_endpoint_concurrency(self.endpoint, self.endpoint.state.window)
 
     @property
     def hold_until(self) -> datetime | None:

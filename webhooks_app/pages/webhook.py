@@ -85,7 +85,7 @@ def get_waiting_reason(account: Account) -> str:
             "Events are waiting because concurrent requests are limited to {limit}, and a response takes "
             "about {duration} ms."
         ).format(duration=texts.format_number(hold.latency_ms), limit=hold.limit)
-        return f"{explanation} {translated(hold.fix)}"
+        return " ".join([explanation, *map(translated, hold.fixes)])
     return ""
 
 

@@ -87,6 +87,27 @@ def test_adjustment(limit, observed, expected):
     assert adjust_concurrency(limit, observed, timeout=15, cap=100) == expected
 
 
+STATED_CASES = {
+    "slow successes keep the limit": (30, sample(7, 14), 30),
+    "they lower a higher one only that far": (100, sample(7, 14), 30),
+    "a proven limit can be higher": (40, sample(0.1, 40), 41),
+    "one error keeps it": (30, sample(7, 14, has_success=False, consecutive_failures=1), 30),
+    "but does not restore it": (15, sample(7, 14, has_success=False, consecutive_failures=1), 15),
+    "errors in a row lower it": (30, sample(7, 14, has_success=False, consecutive_failures=3), 10),
+    "so does a rate limiter": (30, sample(0.01, responsiveness="busy"), 15),
+    "and a timeout": (30, timeout(30, success_count=0), 15),
+    "it returns by one per response": (15, sample(7, 15), 16),
+    "or per response time, despite a queue": (15, after_failure(7, 15, size=15), 16),
+    "or a pause": (15, after_failure(1.5, 15, was_held_recently=True), 16),
+    "but no further": (30, after_failure(1.5, 30, was_held_recently=True), 30),
+}
+
+
+@pytest.mark.parametrize(("limit", "observed", "expected"), STATED_CASES.values(), ids=STATED_CASES)
+def test_adjustment_with_min_in_flight(limit, observed, expected):
+    assert adjust_concurrency(limit, observed, timeout=15, cap=100, floor=30) == expected
+
+
 @pytest.mark.parametrize(
     ("timeout", "idle_seconds", "queue_seconds"),
     [(15, 0.1, 5), (9, 2, 3), (60, 1, 5), (60, 8, 16), (60, 14, 20), (2, 0.8, 1.5), (3, 0.1, 1)],
@@ -111,7 +132,7 @@ samples = st.builds(
 )
 
 
-@given(st.integers(1, 1_000), samples, st.integers(1, 300), st.integers(1, 1_000))
-def test_limit_stays_within_the_cap_and_grows_gradually(limit, observed, seconds, cap):
-    new_limit = adjust_concurrency(limit, observed, timeout=seconds, cap=cap)
+@given(st.integers(1, 1_000), samples, st.integers(1, 300), st.integers(1, 1_000), st.integers(0, 1_000))
+def test_limit_stays_within_the_cap_and_grows_gradually(limit, observed, seconds, cap, floor):
+    new_limit = adjust_concurrency(limit, observed, timeout=seconds, cap=cap, floor=floor)
     assert 1 <= new_limit <= min(cap, max(limit + observed.size, min(2 * limit, 12)))

@@ -13,7 +13,7 @@ from django.db import transaction
 from django.db.models import F
 
 from ... import conf
-from ...core.retries.pacing import INITIAL_CONCURRENCY
+from ...core.retries.pacing import INITIAL_CONCURRENCY, apply_min_in_flight
 from ...db import transactions
 from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
@@ -84,6 +84,16 @@ def change_state(
     EndpointState.objects.using(alias).filter(pk=state.pk).update(**columns, **generation, **next_poll)
     state.refresh_from_db(using=alias)
     publisher.wake_on_commit(alias)
+
+
+def restart_concurrency(alias: str, endpoint: Endpoint, state: EndpointState) -> None:
+    """Apply `min_in_flight` to the limit in a locked state row, if the circuit breaker is closed."""
+    # Until the first response, a higher limit can only come from an earlier `min_in_flight`.
+    proven_limit = INITIAL_CONCURRENCY if state.latency_ms is None else state.window
+    limit = apply_min_in_flight(endpoint.min_in_flight, proven_limit)
+    if limit != state.window and state.breaker == EndpointState.Breaker.CLOSED:
+        # Open requests were claimed with the previous value, so their results would undo the change.
+        change_state(alias, state, {"window": limit}, new_generation=True)
 
 
 def start_generation(

@@ -129,6 +129,7 @@ FIELDS: Final[Mapping[str, Field]] = {
             1 if values["ordering"] == FIFO else get_base_policy(values).default_max_in_flight
         ),
     ),
+    "min_in_flight": Field(parse=cells.parse_integer, clean=fields.clean_min_in_flight),
     "rate_limit": Field(parse=cells.parse_json, clean=fields.clean_rate_limit),
     "debounce": Field(parse=cells.parse_json, clean=clean_debounce),
     "batch": Field(parse=cells.parse_json, clean=clean_batch),
@@ -221,7 +222,20 @@ def clean_fields(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> 
             errors.add(
                 "max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering"
             )
+    if cleaned.keys() & {"min_in_flight", "max_in_flight"}:
+        _check_min_in_flight(cleaned, endpoint, errors)
     return cleaned
+
+
+def _check_min_in_flight(cleaned: Values, endpoint: Endpoint, errors: ErrorCollector) -> None:
+    minimum = cleaned.get("min_in_flight", endpoint.min_in_flight)
+    maximum = cleaned.get("max_in_flight", endpoint.max_in_flight)
+    if minimum is None or maximum is None or minimum <= maximum:
+        return
+    if "min_in_flight" in cleaned:
+        errors.add("min_in_flight", f"must not exceed the maximum of {maximum} concurrent requests")
+    else:
+        errors.add("max_in_flight", f"must not be below the minimum of {minimum} concurrent requests")
 
 
 def _apply_key_file(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> Values:

@@ -76,8 +76,17 @@ def clean_ordering(value: object) -> str:
 
 def clean_max_in_flight(value: object) -> int:
     """Validate the maximum number of concurrent requests."""
+    return _check_request_count("max_in_flight", value)
+
+
+def clean_min_in_flight(value: object) -> int | None:
+    """Validate the number of concurrent requests that the receiver is known to handle. None means unknown."""
+    return None if value is None else _check_request_count("min_in_flight", value)
+
+
+def _check_request_count(name: str, value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= MAX_IN_FLIGHT:
-        raise InvalidValue("max_in_flight", f"must be a whole number from 1 to {MAX_IN_FLIGHT}")
+        raise InvalidValue(name, f"must be a whole number from 1 to {MAX_IN_FLIGHT}")
     return value
 
 

@@ -26,7 +26,14 @@ from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.audit import Check, locked_endpoint
 from ..access.visible import require_event_access
 from ..deliveries.cancel import FinalState, finish_pending_batch
-from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
+from .change import (
+    CLOSED_BREAKER,
+    INITIAL_HEALTH,
+    change_endpoint,
+    change_state,
+    restart_concurrency,
+    start_generation,
+)
 from .declarations import erase_fields
 from .owner import build_earlier_events_error, get_configuring_partner_id, would_block_earlier_events
 
@@ -115,6 +122,7 @@ def enable_locked(
         last_event_id=Event.objects.aggregate(last=Max("pk"))["last"] or 0,
     )
     start_generation(actor, endpoint, state, {**ENABLED_STATE, **INITIAL_HEALTH}, cause="enabled", now=now)
+    restart_concurrency(alias, endpoint, state)
     change_endpoint(alias, endpoint, now, columns)
 
 

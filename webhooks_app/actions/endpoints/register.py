@@ -10,6 +10,7 @@ from django.db import transaction
 from ... import conf
 from ...core.addresses.ssrf import Target
 from ...core.pull import PULL
+from ...core.retries.pacing import apply_min_in_flight
 from ...core.signing.keys import PLACEHOLDER_KEY, Key
 from ...core.validation import InvalidValue
 from ...db import transactions
@@ -233,7 +234,11 @@ def _save_endpoint(
     alias = conf.current().DATABASE
     now = endpoint.created_at = endpoint.updated_at = transactions.db_now(alias)
     endpoint.save(using=alias, force_insert=True)
-    EndpointState.objects.create(endpoint=endpoint, **_build_initial_state(endpoint, enabled=enabled))
+    EndpointState.objects.create(
+        endpoint=endpoint,
+        window=apply_min_in_flight(endpoint.min_in_flight),
+        **_build_initial_state(endpoint, enabled=enabled),
+    )
     keys.add_older_secrets(endpoint, signing.schemes, signing.older_keys, now)
     return keys.add_keys(
         endpoint, signing.schemes, key_material, after_version=len(signing.older_keys), now=now

@@ -23,7 +23,14 @@ from ..deliveries.cancel import select_pending
 from ..jobs.retry_now import make_retries_due
 from . import advice, authentication, chat
 from .batches import check_batch
-from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
+from .change import (
+    CLOSED_BREAKER,
+    INITIAL_HEALTH,
+    change_endpoint,
+    change_state,
+    restart_concurrency,
+    start_generation,
+)
 from .debounce import apply_debounce_change
 from .declarations import FIELDS, build_audit_details, clean_fields, trim_fields
 from .fields import ErrorCollector
@@ -357,6 +364,8 @@ def _apply_changes(
     if columns:
         change_endpoint(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
+    if columns.keys() & {"url", "min_in_flight"}:
+        restart_concurrency(alias, endpoint, state)
     if "debounce" in columns:
         apply_debounce_change(alias, endpoint, now)
 

@@ -84,6 +84,7 @@ class Webhook(serializers.Serializer):
         help_text="The authentication settings without secrets, or null."
     )
     max_in_flight = serializers.IntegerField()
+    min_in_flight = serializers.IntegerField(allow_null=True)
     ordering = serializers.ChoiceField(choices=Endpoint.Ordering.values)
     rate_limit = RateLimitShown(allow_null=True)
     debounce = DebounceShown(allow_null=True)

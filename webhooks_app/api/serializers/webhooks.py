@@ -179,6 +179,14 @@ class WebhookInput(StrictSerializer):
     max_in_flight = Integer(
         min_value=1, max_value=MAX_IN_FLIGHT, help_text="The maximum number of concurrent requests."
     )
+    min_in_flight = Integer(
+        min_value=1,
+        max_value=MAX_IN_FLIGHT,
+        allow_null=True,
+        help_text="The number of concurrent requests that the receiver is known to handle, up to "
+        "`max_in_flight`. The limit on concurrent requests starts there, and only an overload lowers it "
+        "further. With null, the limit depends only on the receiver's responses.",
+    )
     ordering = Choice(
         choices=Endpoint.Ordering.values,
         help_text="`fifo` sends all deliveries in order, with a `max_in_flight` of 1. `subject` keeps "

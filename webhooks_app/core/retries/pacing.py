@@ -3,6 +3,8 @@
 A receiver may work on all requests concurrently, or queue them for a few workers. A response does not say
 which, so the limit is the number of requests that a queue would complete in a third of the timeout. A
 receiver with spare capacity then completes more, which raises the limit again.
+
+Some receivers with spare capacity look like a queue. `min_in_flight` states that capacity.
 """
 
 import math
@@ -100,18 +102,35 @@ def get_concurrency_limit(
     return min(limit, MAX_BATCHES_IN_FLIGHT) if max_batch_size > 1 else limit
 
 
+def apply_min_in_flight(min_in_flight: int | None, limit: int = INITIAL_CONCURRENCY) -> int:
+    """Return the adaptive limit for a new endpoint, or for one whose ``min_in_flight`` was just set."""
+    return max(limit, min_in_flight or 0)
+
+
+def has_queue(response_time: float, idle_response_time: float) -> bool:
+    """Return whether requests seem to wait at the receiver. The two times have the same unit."""
+    return response_time > 2 * idle_response_time
+
+
 def halve_concurrency(limit: int, cap: int) -> int:
     """Return the limit for an overloaded receiver. ``cap`` is the endpoint's ``max_in_flight``."""
     return max(1, min(limit // 2, cap))
 
 
-def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int) -> int:
-    """Return the endpoint's concurrency limit after a sample, between 1 and ``cap``."""
+def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int, floor: int = 0) -> int:
+    """Return the endpoint's concurrency limit after a sample, between 1 and ``cap``.
+
+    ``floor`` is the endpoint's ``min_in_flight``. It counts as proven, so only an overload goes below it.
+    """
     if sample.responsiveness == "unknown":
         new_limit = limit
     elif sample.responsiveness == "responded":
-        target = max(_get_minimum(limit, sample, timeout), _get_proven_limit(limit, sample, timeout))
-        new_limit = min(target, _get_next_step(limit, sample, timeout))
+        target = max(
+            _get_minimum(limit, sample, timeout),
+            _get_proven_limit(limit, sample, timeout),
+            _get_stated_limit(limit, sample, floor),
+        )
+        new_limit = min(target, _get_next_step(limit, sample, timeout, floor))
     elif sample.responsiveness == "hung" and _is_responding_to_others(sample, timeout):
         new_limit = limit
     else:
@@ -119,6 +138,13 @@ def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int) 
     if _is_overloaded(sample):
         new_limit = min(new_limit, max(SLOW_CONCURRENCY, limit // 2))
     return max(1, min(new_limit, cap))
+
+
+def _get_stated_limit(limit: int, sample: Sample, floor: int) -> int:
+    """Return how much of ``floor`` applies. Only successes restore it, and repeated failures suspend it."""
+    if sample.consecutive_failures >= OVERLOAD_FAILURES:
+        return 0
+    return floor if sample.has_success else min(limit, floor)
 
 
 def _get_proven_limit(limit: int, sample: Sample, timeout: float) -> int:
@@ -149,15 +175,15 @@ def _get_queue_seconds(sample: Sample, timeout: float) -> float:
     return min(longest, max(usual, 2 * sample.idle_seconds))
 
 
-def _get_next_step(limit: int, sample: Sample, timeout: float) -> int:
+def _get_next_step(limit: int, sample: Sample, timeout: float, floor: int) -> int:
     """Return how far the limit may grow. One more for each response doubles it once per response time."""
     if limit < SLOW_CONCURRENCY and _is_inherently_slow(sample, timeout):
         return 2 * limit
     if limit >= SLOW_CONCURRENCY and sample.has_failed_recently and sample.seconds > SLOW_SECONDS:
         # The failure may have shown the receiver's capacity. Add only one request per response time, and only
         # until a queue forms or the receiver asks for a pause.
-        has_queue = sample.seconds > 2 * sample.idle_seconds
-        may_grow = sample.claimed_limit == limit and not (has_queue or sample.was_held_recently)
+        is_full = has_queue(sample.seconds, sample.idle_seconds) or sample.was_held_recently
+        may_grow = sample.claimed_limit == limit and (limit < floor or not is_full)
         return limit + 1 if may_grow else limit
     return limit + sample.size
 

@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from ...core.batches import read_batch_options
-from ...core.retries.pacing import MAX_BATCHES_IN_FLIGHT
+from ...core.retries.pacing import get_concurrency_limit, has_queue
 from ...core.states import PENDING
 from ...core.text.texts import translatable
 from ...db.transactions import open_cursor
@@ -33,6 +33,10 @@ FIXES: Final = {
     ),
     "response_time": translatable("Faster responses would help: respond first, and do slow work afterward."),
 }
+MIN_IN_FLIGHT_FIX: Final = translatable(
+    "If the server can handle more concurrent requests, support can raise the endpoint's minimum "
+    "(min_in_flight)."
+)
 # A due delivery that is neither in flight nor behind an earlier one of its ordering group.
 _SENDABLE_SQL: Final = f"""SELECT 1 FROM (SELECT lane, position FROM webhooks_app_delivery
  WHERE endpoint_id = %(endpoint)s AND state = '{PENDING}' AND priority = %(priority)s
@@ -48,11 +52,27 @@ class ConcurrencyHold(NamedTuple):
     limit: int
     latency_ms: int
     reason: str
+    would_minimum_help: bool = False
+
+    @property
+    def fixes(self) -> list[str]:
+        """What would help, as messages that can be translated."""
+        return [FIXES[self.reason], MIN_IN_FLIGHT_FIX] if self.would_minimum_help else [FIXES[self.reason]]
 
     @property
     def fix(self) -> str:
-        """What would help."""
-        return FIXES[self.reason]
+        """What would help, in English."""
+        return " ".join(self.fixes)
+
+
+def get_endpoint_concurrency(endpoint: Endpoint, adaptive_limit: int) -> int:
+    """Return how many requests the endpoint may have in flight with this adaptive limit."""
+    return get_concurrency_limit(
+        adaptive_limit,
+        max_in_flight=endpoint.max_in_flight,
+        ordering=endpoint.ordering,
+        max_batch_size=get_batch_limits(endpoint.url, read_batch_options(endpoint.batch)).max_size,
+    )
 
 
 def find_concurrency_hold(
@@ -63,9 +83,7 @@ def find_concurrency_hold(
     latency_ms = state.latency_ms
     if latency_ms is None or endpoint.ordering == Endpoint.Ordering.FIFO:
         return None
-    limit = min(state.window, endpoint.max_in_flight)
-    if get_batch_limits(endpoint.url, read_batch_options(endpoint.batch)).max_size > 1:
-        limit = min(limit, MAX_BATCHES_IN_FLIGHT)
+    limit = get_endpoint_concurrency(endpoint, state.window)
     in_flight = sum(count for _, count in get_active_claims(state, now).values())
     if in_flight < MIN_USED_SHARE * limit or limit > MAX_REQUESTS_PER_SECOND * latency_ms / 1000:
         return None
@@ -78,5 +96,10 @@ def find_concurrency_hold(
             return None
     if limit == endpoint.max_in_flight:
         return ConcurrencyHold(limit, latency_ms, "max_in_flight")
-    has_queue = latency_ms > 2 * (state.idle_latency_ms or latency_ms)  # As in `core.retries.pacing`.
-    return ConcurrencyHold(limit, latency_ms, "receiver_queue" if has_queue else "response_time")
+    reason = (
+        "receiver_queue" if has_queue(latency_ms, state.idle_latency_ms or latency_ms) else "response_time"
+    )
+    can_be_higher = get_endpoint_concurrency(endpoint, limit + 1) > limit
+    # A limit below `min_in_flight` follows an overload, which a higher minimum would not prevent.
+    would_minimum_help = can_be_higher and limit >= (endpoint.min_in_flight or 0)
+    return ConcurrencyHold(limit, latency_ms, reason, would_minimum_help)

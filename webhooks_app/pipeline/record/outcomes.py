@@ -271,7 +271,11 @@ class _HealthUpdater:
         """Apply outcomes of the endpoint's current generation."""
         state, generation = self._state, self._state.generation
         state.window = adjust_concurrency(
-            state.window, sample, timeout=self._policy.total_timeout, cap=self._endpoint.max_in_flight
+            state.window,
+            sample,
+            timeout=self._policy.total_timeout,
+            cap=self._endpoint.max_in_flight,
+            floor=self._endpoint.min_in_flight or 0,
         )
         disabling_attempt = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
         is_healthy = False

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from .cells import CELLS, Cell
-from .outcomes import read_record, run_cells
+from .outcomes import GRID
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
@@ -18,12 +18,14 @@ SAMPLE_SIZE = 4
 @pytest.fixture(scope="module")
 def outcomes():
     sample = Random(0).sample([cell for cell in CELLS if cell.customers < 200], SAMPLE_SIZE)
-    return run_cells(CELLS if os.environ.get("GRID") == "full" else [*sample, *KNOWN_FAULTS, QUIET_WEEKEND])
+    return GRID.run_cells(
+        CELLS if os.environ.get("GRID") == "full" else [*sample, *KNOWN_FAULTS, QUIET_WEEKEND]
+    )
 
 
 @pytest.mark.parametrize("mistake", ["wrongly_disabled", "wrong_emails", "false_alerts", "uninformed_owners"])
 def test_no_cell_is_worse_than_in_the_release(outcomes, mistake):
-    record = read_record()
+    record = GRID.read_record()
     assert [
         cell for cell in outcomes if getattr(outcomes[cell], mistake) > getattr(record[cell], mistake)
     ] == []
@@ -42,6 +44,6 @@ def test_dead_hosts_are_not_reported_as_working_again(outcomes):
 
 
 def test_grid_finds_the_faults_of_an_earlier_release():
-    record = read_record("0.6.0")
+    record = GRID.read_record("0.6.0")
     assert all(record[cell].wrongly_disabled == cell.customers for cell in KNOWN_FAULTS)
     assert record[QUIET_WEEKEND].false_alerts == 2

@@ -7,7 +7,7 @@ from statistics import geometric_mean
 import pytest
 
 from .cells import KNOWN_FAULTS, Cell, add_comparisons, list_situations
-from .outcomes import read_record, run_cells
+from .outcomes import GRID
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
@@ -18,7 +18,7 @@ SAMPLE_SIZE = 12
 @pytest.fixture(scope="module")
 def outcomes():
     situations = list_situations() if IS_FULL else Random(0).sample(list_situations(), SAMPLE_SIZE)
-    return run_cells(add_comparisons([*situations, *KNOWN_FAULTS]))
+    return GRID.run_cells(add_comparisons([*situations, *KNOWN_FAULTS]))
 
 
 def find_harmful_batches(outcomes):
@@ -44,12 +44,12 @@ def find_throttled_receivers(outcomes):
 
 
 def test_no_cell_loses_more_than_in_the_release(outcomes):
-    record = read_record()
+    record = GRID.read_record()
     assert [cell for cell, outcome in outcomes.items() if outcome.lost > record[cell].lost] == []
 
 
 def test_no_cell_is_much_slower_than_in_the_release(outcomes):
-    record = read_record()
+    record = GRID.read_record()
     ratios = {
         cell: (outcome.max_delay + 10) / (record[cell].max_delay + 10) for cell, outcome in outcomes.items()
     }
@@ -78,7 +78,7 @@ def test_limiter_with_503_causes_at_most_twice_the_failures_of_429(outcomes):
 
 
 def test_grid_finds_the_faults_of_an_earlier_release():
-    record = read_record("0.6.0")
+    record = GRID.read_record("0.6.0")
     outcomes = {cell: record[cell] for cell in add_comparisons(list_situations())}
     assert {"size_limit", "time_limit"} <= {cell.receiver for cell in find_harmful_batches(outcomes)}
     assert find_throttled_receivers(outcomes)
@@ -88,7 +88,7 @@ def test_backlog_after_an_outage_needs_few_requests():
     events = 10_000 if IS_FULL else 2_500
     failures = ("refused", "502", "503") if IS_FULL else ("502",)
     cells = [Cell("down", failure, "backlog", "none", "standard", events, 100) for failure in failures]
-    outcomes = run_cells(cells)
+    outcomes = GRID.run_cells(cells)
     for cell in cells:
         assert outcomes[cell].lost == 0
         assert outcomes[cell].accepted_requests <= events / 10

@@ -1,18 +1,11 @@
 """Run cells in another process, and record a release: `python -m tests.transports.outcomes [VERSION]`."""
 
-import json
 import sys
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from tests.compat.releases import ROOT, extract_release, run_module
+from tests.support.grids import Grid
 
 from .cells import CELLS, Cell
-
-RELEASE = "0.8.0"
-# A record leaves out the cells without a mistake.
-RECORDS = Path(__file__).parent
 
 
 class Outcome(NamedTuple):
@@ -36,23 +29,14 @@ class Outcome(NamedTuple):
 FLAWLESS = Outcome(0, 0, 0, 0, [])
 
 
-def run_cells(cells, source=ROOT):
-    return _parse(run_module("tests.transports", *map(str, cells), source=source))
-
-
-def read_record(version=RELEASE):
-    return dict.fromkeys(CELLS, FLAWLESS) | _parse((RECORDS / f"{version}.txt").read_text(encoding="utf-8"))
-
-
-def _parse(text):
-    rows = (line.split(" ", 1) for line in text.splitlines())
-    return {Cell.parse(name): Outcome(*json.loads(values)) for name, values in rows}
-
+GRID = Grid(
+    package="tests.transports",
+    cells=CELLS,
+    cell_type=Cell,
+    outcome_type=Outcome,
+    release="0.8.0",
+    default=FLAWLESS,
+)
 
 if __name__ == "__main__":
-    version = sys.argv[1] if len(sys.argv) > 1 else RELEASE
-    with TemporaryDirectory() as folder:
-        extract_release(version, Path(folder))
-        outcomes = run_cells(CELLS, Path(folder))
-    lines = [f"{cell} {json.dumps(outcome)}\n" for cell, outcome in outcomes.items() if outcome != FLAWLESS]
-    (RECORDS / f"{version}.txt").write_text("".join(lines), encoding="utf-8")
+    GRID.write_record(*sys.argv[1:])

@@ -8,7 +8,7 @@ import pytest
 from tests.support.plugins.servers import requires
 
 from .cells import CELLS, MANY_HOSTS, Cell
-from .outcomes import FLAWLESS, read_record, run_cells
+from .outcomes import FLAWLESS, GRID
 from .sending import EVENTS_PER_HOST
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, requires("nginx"), requires("apache2-bin")]
@@ -29,7 +29,7 @@ def may_lose_status(cell):
 def outcomes():
     sample = Random(0).sample([cell for cell in CELLS if cell.hosts == 1], SAMPLE_SIZE)
     known_faults = [FORBIDDEN_HEADER, DEAD_CONNECTION, HUNG_CONNECTION, CROWD]
-    return run_cells(CELLS if os.environ.get("GRID") == "full" else {*sample, *known_faults})
+    return GRID.run_cells(CELLS if os.environ.get("GRID") == "full" else {*sample, *known_faults})
 
 
 @pytest.fixture
@@ -58,14 +58,14 @@ def test_silent_connection_costs_one_timeout_unless_it_acknowledges_packets(pred
 
 @pytest.mark.parametrize("mistake", ["duplicates", "failed_attempts", "unread_headers"])
 def test_no_cell_is_worse_than_in_the_release(predictable, mistake):
-    record = read_record()
+    record = GRID.read_record()
     assert [
         cell for cell in predictable if getattr(predictable[cell], mistake) > getattr(record[cell], mistake)
     ] == []
 
 
 def test_grid_finds_the_faults_of_an_earlier_release():
-    record = read_record("0.7.0")
+    record = GRID.read_record("0.7.0")
     assert record[FORBIDDEN_HEADER].duplicates
     assert record[DEAD_CONNECTION].lost == record[HUNG_CONNECTION].lost == EVENTS_PER_HOST
     assert any("too_costly" in error for error in record[CROWD].errors)

@@ -49,6 +49,8 @@ CASES = {
     "the first response to a burst does not": (50, sample(0.5, 50, finished_count=1, success_count=1), 50),
     "nor does one slow request among quick ones": (50, sample(10, 50, success_count=100), 50),
     "a single slow worker gets fewer than four": (4, sample(3, idle_seconds=3), 3),
+    "a single worker of 4.5 seconds gets two": (4, sample(4.5, idle_seconds=4.5), 2),
+    "a slow receiver can prove more than seven": (7, sample(6, 7, size=7, idle_seconds=6), 11),
     "a receiver that is always slow keeps seven": (7, sample(12, 7, idle_seconds=12), 7),
     "and returns to seven quickly": (3, sample(12, 3, idle_seconds=12), 6),
     "a queue that is as slow does not": (7, sample(12, 7), 6),
@@ -74,7 +76,7 @@ CASES = {
     "a slow receiver's timeout among successes": (40, timeout(30, success_count=99, idle_seconds=1.5), 20),
     "a timeout without other responses": (100, timeout(100, success_count=0), 50),
     "a timeout among successes": (100, timeout(30, success_count=9), 100),
-    "the same if the receiver is always slow": (7, timeout(7, success_count=4, idle_seconds=6), 3),
+    "the same if the receiver is always slow": (7, timeout(7, success_count=4, idle_seconds=9), 7),
     "a connection's timeout among successes": (100, sample(5, 30, responsiveness="unreachable"), 50),
     "a rate limiter": (100, sample(0.01, responsiveness="busy"), 50),
     "the last request slot stays": (1, sample(0.01, responsiveness="busy"), 1),
@@ -110,7 +112,17 @@ def test_adjustment_with_min_in_flight(limit, observed, expected):
 
 @pytest.mark.parametrize(
     ("timeout", "idle_seconds", "queue_seconds"),
-    [(15, 0.1, 5), (9, 2, 3), (60, 1, 5), (60, 8, 16), (60, 14, 20), (2, 0.8, 1.5), (3, 0.1, 1)],
+    [
+        (15, 0.1, 5),
+        (9, 2, 3),
+        (60, 1, 5),
+        (60, 8, 16),
+        (60, 13, 20),
+        (2, 1, 1.5),
+        (3, 0.1, 1),
+        (15, 6, 9),
+        (16, 10, 12),
+    ],
 )
 def test_length_of_the_queue(timeout, idle_seconds, queue_seconds):
     observed = sample(32, 320, idle_seconds=idle_seconds)

@@ -112,7 +112,7 @@ def test_idle_response_time_leaves_out_requests_that_may_have_queued(receiver: R
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1, 4, 100])
-@pytest.mark.parametrize("slow", [reply(200, duration_ms=6_000), reply(500, duration_ms=9_000)])
+@pytest.mark.parametrize("slow", [reply(200, duration_ms=9_000), reply(500, duration_ms=9_000)])
 def test_slow_responses_lead_to_concurrency_limit_of_seven(slow: Any, window: int, receiver: Receiver):
     endpoint = EndpointFactory(state__window=window)
     for _ in range(6):

@@ -1,16 +1,11 @@
-"""Run cells in another process. `python -m tests.receivers.pacing.outcomes` records a release's outcomes."""
+"""Run the cells, and record a release: `python -m tests.receivers.pacing.outcomes [VERSION]`."""
 
-import json
-from pathlib import Path
-from tempfile import TemporaryDirectory
+import sys
 from typing import NamedTuple
 
-from tests.compat.releases import ROOT, extract_release, run_module
+from tests.support.grids import Grid
 
-from .cells import Cell, list_cells
-
-RELEASE = "0.8.0"
-RECORD = Path(__file__).with_name(f"{RELEASE}.txt")
+from .cells import Cell, list_baselines
 
 
 class Outcome(NamedTuple):
@@ -31,25 +26,13 @@ class Outcome(NamedTuple):
     rejections: int
 
 
-def run_cells(cells):
-    return _parse(_simulate(cells, ROOT))
-
-
-def read_record():
-    return _parse(RECORD.read_text(encoding="utf-8"))
-
-
-def _simulate(cells, source):
-    return run_module("tests.receivers.pacing", *map(str, cells), source=source)
-
-
-def _parse(text):
-    rows = (line.split(" ", 1) for line in text.splitlines())
-    return {Cell.parse(name): Outcome(*json.loads(values)) for name, values in rows}
-
+GRID = Grid(
+    package="tests.receivers.pacing",
+    cells=list_baselines(),
+    cell_type=Cell,
+    outcome_type=Outcome,
+    release="0.9.0",
+)
 
 if __name__ == "__main__":
-    with TemporaryDirectory() as folder:
-        extract_release(RELEASE, Path(folder))
-        text = _simulate(list_cells(), Path(folder))
-    RECORD.write_text(text, encoding="utf-8")
+    GRID.write_record(*sys.argv[1:])

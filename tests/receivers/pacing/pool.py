@@ -28,17 +28,16 @@ class Pool:
         log: The requests, apart from those that hung or were rejected.
         hung: The events whose first request hung, or failed by chance.
         rejections: How many requests were rejected because all workers were busy.
-        down_until: Until when a proxy responds with 502.
+        down_until: Until when a proxy responds with 502, or with 429 in a `throttled` cell.
     """
 
-    def __init__(self, cell, seed=0):
+    def __init__(self, cell):
         self.log = []
         self.hung = set()
         self.rejections = 0
         self.hang_share = 0.0
         self.down_until = -math.inf
         self._cell = cell
-        self._seed = seed
         self._time_factor = 1
         self._free_at = [0.0] * cell.workers
 
@@ -50,12 +49,12 @@ class Pool:
     def respond(self, request, at):
         """Return the result of a request that arrives `at` seconds after the start."""
         if at < self.down_until:
-            return reply(502, duration_ms=2)
+            return reply(429 if self._cell.variant == "throttled" else 502, duration_ms=2)
         body = json.loads(request.body)
         events = [member["data"]["n"] for member in (body if isinstance(body, list) else [body])]
         timeout = AttemptResult(error="timeout", duration_ms=round(1000 * request.total_timeout))
         # An event has the same luck in every release.
-        random = Random(f"{self._seed} {events[0]}")
+        random = Random(f"{self._cell.seed} {events[0]}")
         if random.random() < self.hang_share and self.hung.isdisjoint(events):
             self.hung.update(events)
             return reply(500) if self._cell.variant == "flaky" else timeout

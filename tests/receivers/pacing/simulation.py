@@ -30,11 +30,15 @@ MEASURED_EVENTS = 400
 CHANGE_SECONDS = 30
 ADAPTATION_SECONDS = 60
 BATCH_SIZE = 5
+# The response time of a `slowed` receiver before it slows down.
+QUICK_SECONDS = 0.1
+DOWN_SECONDS = {"restart": 0.3, "outage": 2}
 OPTIONS = {
     "batches": {"batch": {"max_events": BATCH_SIZE, "max_seconds": 1}},
     "receipts": {"receipts": True},
     "short_timeout": {"policy_overrides": {"total_timeout": 2}},
     "gateway_10": {"policy_overrides": {"total_timeout": 60}},
+    "long_timeout": {"policy_overrides": {"total_timeout": 60}},
     "subject": {"ordering": "subject"},
 }
 
@@ -55,7 +59,8 @@ class Simulation:
 
     def _add_receiver(self, tenant, cell, *, is_new=False):
         url = f"https://hooks.customer.com/{tenant}"
-        endpoints.create(url, ["order.*"], tenant=tenant, **OPTIONS.get(cell.variant, {}))
+        stated = {"min_in_flight": cell.min_in_flight} if cell.min_in_flight else {}
+        endpoints.create(url, ["order.*"], tenant=tenant, **OPTIONS.get(cell.variant, {}), **stated)
         if cell.variant == "upgraded":  # Earlier releases have stored this limit for most endpoints.
             EndpointState.objects.update(window=MAX_IN_FLIGHT)
         for index in range(0 if is_new else LIGHT_EVENTS):
@@ -95,8 +100,9 @@ class Simulation:
             counted_from = START_AT + ramp_seconds
         seconds = min(MEASURED_SECONDS, MEASURED_EVENTS / rate)
         requests = math.ceil(1.2 * (early_requests + seconds * rate)) + 30
-        if cell.variant == "restart":  # The failed events return later, so the backlog needs more.
-            self._sender.call_at(START_AT + 1, partial(setattr, pool, "down_until", START_AT + 1.3))
+        if cell.variant in DOWN_SECONDS:  # The failed events return later, so the backlog needs more.
+            down_until = START_AT + 1 + DOWN_SECONDS[cell.variant]
+            self._sender.call_at(START_AT + 1, partial(setattr, pool, "down_until", down_until))
             requests += 100
         self._emit_at(START_AT, "acme", requests * (BATCH_SIZE if cell.variant == "batches" else 1))
         start = START_AT + ramp_seconds
@@ -117,9 +123,14 @@ class Simulation:
         if cell.variant.startswith(("hang", "flaky")):
             share = 0.02 if cell.variant == "flaky" else int(cell.variant.split("_")[1]) / 100
             self._sender.call_at(START_AT - 1, partial(setattr, pool, "hang_share", share))
+        if cell.variant == "throttled":
+            self._sender.call_at(START_AT + 5, partial(setattr, pool, "down_until", START_AT + 8))
+        if cell.variant == "slowed":
+            pool.change(QUICK_SECONDS / cell.mean_seconds, 1, 0)
+            self._sender.call_at(START_AT + 10, partial(pool.change, 1, 1, START_AT + 10))
         # Light traffic gets as many events as it needs to meet a series of slow responses.
         seconds = max(10, 30 * cell.mean_seconds, 60 * (cell.variant != "plain"), 100 / cell.per_second)
-        random = Random(0)
+        random = Random(cell.seed)
         at = START_AT
         while at < START_AT + seconds:
             self._emit_at(at, "acme")

@@ -16,7 +16,7 @@ from .health import SLOW_MS, Responsiveness
 
 SLOW_SECONDS = SLOW_MS / 1000
 INITIAL_CONCURRENCY = 4
-# A receiver that is slow without a queue cannot prove any limit, and gets this one.
+# A receiver that is very slow without a queue may not be able to prove any limit, and gets this one.
 SLOW_CONCURRENCY = 7
 # The maximum number of concurrent batches for an endpoint. Each batch keeps its bodies in memory, and a batch
 # for a message broker also uses a thread.
@@ -25,7 +25,7 @@ MAX_BATCHES_IN_FLIGHT = 8
 QUEUE_SHARE = 1 / 3
 # With a long timeout, a longer queue than this could exceed the timeout of the receiver's own proxy.
 MAX_QUEUE_SECONDS = 5.0
-# The share for the first INITIAL_CONCURRENCY requests, so that light traffic to a slow receiver rarely waits.
+# The largest share, for the first few requests and for a receiver that is slow without a queue.
 SHORT_QUEUE_SHARE = 3 / 4
 # Responses are becoming quicker if they take less than this share of the average.
 QUICKER_SHARE = 0.9
@@ -131,7 +131,8 @@ def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int, 
             _get_stated_limit(limit, sample, floor),
         )
         new_limit = min(target, _get_next_step(limit, sample, timeout, floor))
-    elif sample.responsiveness == "hung" and _is_responding_to_others(sample, timeout):
+    elif sample.responsiveness == "hung" and sample.success_count > 0:
+        # Only some requests hang. If a queue is too long, its slow successes lower the limit instead.
         new_limit = limit
     else:
         return halve_concurrency(limit, cap)
@@ -169,10 +170,9 @@ def _get_proven_limit(limit: int, sample: Sample, timeout: float) -> int:
 
 def _get_queue_seconds(sample: Sample, timeout: float) -> float:
     """Return how long responses may take. The limit can grow only while they are quicker."""
-    # With a timeout of a few seconds, a third would starve receivers that are not slow.
-    longest = max(QUEUE_SHARE * timeout, min(1.5 * SLOW_SECONDS, SHORT_QUEUE_SHARE * timeout))
-    usual = min(QUEUE_SHARE * timeout, MAX_QUEUE_SECONDS)
-    return min(longest, max(usual, 2 * sample.idle_seconds))
+    usual = min(QUEUE_SHARE * timeout, max(MAX_QUEUE_SECONDS, 2 * sample.idle_seconds))
+    # A receiver that needs more than that share without a queue must be able to prove a higher limit too.
+    return max(usual, min(1.5 * sample.idle_seconds, SHORT_QUEUE_SHARE * timeout))
 
 
 def _get_next_step(limit: int, sample: Sample, timeout: float, floor: int) -> int:
@@ -218,14 +218,6 @@ def _get_minimum(limit: int, sample: Sample, timeout: float) -> int:
     return min(kept, int(sample.per_second * SHORT_QUEUE_SHARE * timeout))
 
 
-def _is_responding_to_others(sample: Sample, timeout: float) -> bool:
-    """Return whether a timeout says nothing about the limit.
-
-    If a quick receiver's queue is too long, its slow successes lower the limit instead.
-    """
-    return sample.was_overtaken or (sample.success_count > 0 and not _is_inherently_slow(sample, timeout))
-
-
 def _is_inherently_slow(sample: Sample, timeout: float) -> bool:
-    """Return whether a single worker could not even complete a new endpoint's first requests in time."""
-    return sample.idle_seconds * INITIAL_CONCURRENCY > timeout
+    """Return whether a single worker could not even complete two requests in time."""
+    return sample.idle_seconds * 2 > timeout

@@ -1,5 +1,6 @@
 """A response is read in its declared charset, and otherwise as UTF-8."""
 
+import codecs
 import encodings
 import pkgutil
 
@@ -20,6 +21,7 @@ def convert(body: bytes, parameters: str) -> bytes:
         ("; charset=iso-8859-1", "latin-1", "café"),
         ("; charset=iso-8859-1", "cp1252", "“5 €”"),
         (';level=1;CharSet="Windows-1251" ; a=b', "cp1251", "Ошибка"),
+        ("; charset=KOI8-U", "koi8_u", "Помилка"),
         ("; charset=Shift_JIS", "cp932", "①署名が無効です"),
         ("; charset=Windows-31J", "cp932", "署名"),
         ("; charset=windows-874", "cp874", "ผิดพลาด"),
@@ -30,6 +32,9 @@ def convert(body: bytes, parameters: str) -> bytes:
         # Servers often declare a default that is wrong.
         ("; charset=iso-8859-1", "utf-8", "Größe"),
         ("; charset=us-ascii", "utf-8", "Größe"),
+        ("; charset=windows-1251", "utf-8", "Ошибка"),
+        ("; charset=shift_jis", "utf-8", "署名が無効です"),
+        ("; charset=utf-16", "utf-8", '{"error": "invalid"}'),
         ("; charset=utf-16", "utf-8", REDACTED_RESPONSE),
         ("; charset=utf-16", "utf-8", REDACTED_RESPONSE[:32]),
     ],
@@ -50,6 +55,18 @@ def test_text_is_readable(parameters, codec, text):
 def test_other_charsets_leave_the_body_unchanged(charset):
     body = "Größe \\ud800 +2AA-".encode() + b"\xff"
     assert convert(body, f"; charset={charset}") == body
+
+
+def test_unknown_names_are_not_looked_up():
+    """Python would remember each of them."""
+    names = []
+    search = names.append
+    codecs.register(search)
+    try:
+        convert(b"text", "; charset=never-seen")
+    finally:
+        codecs.unregister(search)
+    assert names == []
 
 
 def test_truncated_character_is_replaced():

@@ -1,8 +1,10 @@
 """Read a response body in the charset that its Content-Type header declares."""
 
 import codecs
+import encodings
 import re
 from collections.abc import Iterable, Sequence
+from encodings.aliases import aliases
 from typing import Final
 
 from .untrusted import REDACTED_RESPONSE
@@ -10,6 +12,8 @@ from .untrusted import REDACTED_RESPONSE
 _CHARSET: Final = re.compile(r""";[ \t]*charset=["']?([a-z0-9_:-]{1,40})""", re.IGNORECASE)
 # Common names that Python does not know.
 _ALIASES: Final = {"windows-31j": "cp932", "x-sjis": "cp932", "windows-874": "cp874", "x-gbk": "gbk"}
+# Python remembers each name that is looked up, so a receiver's own inventions must not be.
+_KNOWN_NAMES: Final = frozenset({*aliases, *aliases.values(), *_ALIASES.values(), "koi8_u"})
 # Browsers read these charsets as their supersets, so servers rely on that.
 _SUPERSETS: Final = {
     "iso8859-1": "cp1252",
@@ -39,8 +43,7 @@ def convert_to_utf8(body: bytes | memoryview, headers: Iterable[Sequence[str]]) 
     data = bytes(body)
     codec = next(filter(None, (find_codec(name, value) for name, value in headers)), None)
     is_placeholder = REDACTED_RESPONSE.encode().startswith(data)
-    # Many servers declare ISO-8859-1 by default, whatever they send.
-    if codec is None or is_placeholder or (codec == "cp1252" and _has_utf8_characters(data)):
+    if codec is None or is_placeholder or _is_mislabeled_utf8(data, codec):
         return data
     try:
         return data.decode(codec, "replace").encode(errors="replace")
@@ -53,8 +56,11 @@ def find_codec(name: str, value: str) -> str | None:
     match = _CHARSET.search(value) if name.lower() == "content-type" else None
     if match is None:
         return None
+    charset = _ALIASES.get(match[1].lower(), match[1].lower())
+    if encodings.normalize_encoding(charset) not in _KNOWN_NAMES:
+        return None
     try:
-        codec = codecs.lookup(_ALIASES.get(match[1].lower(), match[1])).name
+        codec = codecs.lookup(charset).name
         # This excludes EBCDIC, in which an echoed secret is not detected.
         is_supported = codec not in _IGNORED_CODECS and (
             codec.startswith(("utf-16", "utf-32")) or b"Az09".decode(codec) == "Az09"
@@ -64,9 +70,14 @@ def find_codec(name: str, value: str) -> str | None:
     return _SUPERSETS.get(codec, codec) if is_supported else None
 
 
-def _has_utf8_characters(data: bytes) -> bool:
-    """Return whether data is UTF-8 with a non-ASCII character. Its last character may be truncated."""
+def _is_mislabeled_utf8(data: bytes, codec: str) -> bool:
+    """Return whether data is UTF-8, whose last character may be truncated.
+
+    Many servers declare their default charset, whatever they send.
+    """
     try:
-        return not codecs.getincrementaldecoder("utf-8")().decode(data).isascii()
+        text = codecs.getincrementaldecoder("utf-8")().decode(data)
     except UnicodeDecodeError:
         return False
+    # UTF-16 and UTF-32 encode an ASCII character with NULs. ISO 2022 encodes every character in ASCII.
+    return bool(text) and "\0" not in text if codec.startswith(("utf-16", "utf-32")) else not text.isascii()

@@ -29,7 +29,8 @@ MAX_PERIODS = 60
 # No hanging request times out while its cell is observed.
 HANGING_SECONDS = 300
 OTHER_TENANT = "other"
-OTHER_EVENT_BYTES = (1_000, 250_000)
+OTHER_EVENT_BYTES = (1_000, 20_000, 250_000)
+OTHER_EVENTS_PER_SIZE = 5
 
 
 class Outcome(NamedTuple):
@@ -154,7 +155,11 @@ def _wait_for_last_request(stage, receiver):
 
 def _find_held_sizes(receiver):
     """Emit events for the other tenant, and return the sizes of those that do not arrive in time."""
-    sizes = {_emit(OTHER_TENANT, size, 1)[0]: size for size in OTHER_EVENT_BYTES}
+    sizes = {
+        event_id: size
+        for size in OTHER_EVENT_BYTES
+        for event_id in _emit(OTHER_TENANT, size, OTHER_EVENTS_PER_SIZE)
+    }
     wait_until(lambda: all(map(receiver.arrivals.get, sizes)), seconds=2 * PERIOD_SECONDS, every=0.1)
     return [size for event_id, size in sizes.items() if event_id not in receiver.arrivals]
 

@@ -9,7 +9,7 @@ from tests.support.pipeline.driving import ALIAS, attempt, claim, claimed, keys_
 from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.core.batches import MAX_ARRAY_BYTES
 from webhooks_app.db.transactions import db_now
-from webhooks_app.models import Delivery, Event, OutboxEntry
+from webhooks_app.models import Delivery, EndpointState, Event, OutboxEntry
 from webhooks_app.pipeline.events.copies import build_copy
 from webhooks_app.pipeline.lease import choice
 from webhooks_app.pipeline.lease.claim import claim_deliveries
@@ -18,6 +18,7 @@ from webhooks_app.pipeline.scheduling.admission import DEFAULT_SLOTS, INCLUDED_B
 from webhooks_app.pipeline.sending.in_flight import prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.pipeline.work import MAX_BATCH_BYTES
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db(databases=["default", "second"])
 
@@ -54,18 +55,33 @@ def fill(capacity, endpoints, extra_bytes):
     return started
 
 
+def copy_endpoint(snapshot, number, **changes):
+    """Return the snapshot of another endpoint, by default of another tenant."""
+    state = EndpointState(endpoint_id=-1 - number, window=100, latency_ms=200)
+    return replace(snapshot, state=state, **{"tenant_id": str(number), **changes})
+
+
 @pytest.mark.parametrize("tenants", [1, 20, 600])
 @pytest.mark.parametrize("size", [1_000, 20_000, 50_000, 262_144, 2 * MAX_ARRAY_BYTES, 2 * MAX_BATCH_BYTES])
 def test_hanging_requests_leave_memory_for_another_tenant(snapshot, tenants, size):
     capacity = Capacity.for_worker(DEFAULT_SLOTS)
     extra_bytes = max(0, size - INCLUDED_BYTES)
-    hanging = fill(capacity, [replace(snapshot, tenant_id=str(n)) for n in range(tenants)], extra_bytes)
+    hanging = fill(capacity, [copy_endpoint(snapshot, n) for n in range(tenants)], extra_bytes)
     assert 0 < len(hanging) * size < 190 * MIB
     assert capacity.has_slot_for(snapshot)
     assert capacity.has_slot_for(snapshot, 262_144 - INCLUDED_BYTES)
     for endpoint in hanging:
         capacity.release(endpoint, extra_bytes)
     assert capacity == Capacity.for_worker(DEFAULT_SLOTS)
+
+
+@pytest.mark.parametrize("is_same_tenant", [False, True])
+@pytest.mark.parametrize(("size", "requests"), [(1_000, 100), (20_000, 60), (50_000, 7), (262_144, 1)])
+def test_hanging_large_requests_leave_other_endpoints_a_share(snapshot, is_same_tenant, size, requests):
+    capacity = Capacity.for_worker(DEFAULT_SLOTS)
+    changes = {"tenant_id": snapshot.tenant_id} if is_same_tenant else {}
+    fill(capacity, [copy_endpoint(snapshot, number, **changes) for number in range(20)], 250_000)
+    assert len(fill(capacity, [snapshot], max(0, size - INCLUDED_BYTES))) >= requests
 
 
 @pytest.mark.parametrize("slots", [1, 8, 256])
@@ -75,7 +91,7 @@ def test_few_slots_are_all_available_for_large_events(snapshot, slots):
 
 
 def test_more_slots_allow_more_memory(snapshot):
-    endpoints = [replace(snapshot, tenant_id=str(number)) for number in range(200)]
+    endpoints = [copy_endpoint(snapshot, number) for number in range(200)]
     assert len(fill(Capacity.for_worker(2 * DEFAULT_SLOTS), endpoints, 0)) > 1.5 * DEFAULT_SLOTS
 
 
@@ -114,6 +130,19 @@ def test_tenant_without_memory_waits_without_an_attempt(receiver):
     assert not claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of([endpoint])).groups
     attempt(endpoint)
     assert list(Delivery.objects.values_list("state", "attempts")) == [("delivered", 1)]
+
+
+def test_small_events_of_an_ordering_group_need_no_extra_memory():
+    endpoint = EndpointFactory(ordering="fifo", state__latency_ms=1)
+    first, *_ = waiting(endpoint, 30, data={"text": "x" * 5_000})
+    lease = claim_deliveries(ALIAS, Capacity(100, 100, extra_bytes=0), db_now(ALIAS), [endpoint.pk])
+    assert [delivery.id for delivery in lease.deliveries] == [first.pk]
+
+
+def test_inline_delivery_continues_after_a_full_lease(receiver, small_leases):
+    endpoints = [open_endpoint(tenant_id="acme") for _ in range(7)]
+    waiting(endpoints[0], data=LARGE)
+    assert inline.run() == 7
 
 
 def test_ordering_group_claims_only_the_bodies_that_may_wait():

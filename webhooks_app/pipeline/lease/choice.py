@@ -39,10 +39,12 @@ class Choice:
     """The chosen send groups.
 
     `waits` has the seconds until the next poll of each endpoint that is rate-limited, throttled or buffering.
+    `postponed_ids` are the endpoints whose large requests wait only because the lease is full.
     """
 
     groups: list[SendGroup] = field(default_factory=list)
     waits: dict[int, float] = field(default_factory=dict)
+    postponed_ids: set[int] = field(default_factory=set)
 
 
 def get_read_limits(
@@ -282,13 +284,17 @@ def _apply_limits(
     remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk_slots, capacity.copy()
     remaining_bytes = MAX_LEASE_BYTES
     rate_limited: set[int] = set()
-    for group in wanted:
-        endpoint_id = group[0].endpoint_id
+    for wanted_group in wanted:
+        endpoint_id = wanted_group[0].endpoint_id
         if remaining <= 0 or endpoint_id in rate_limited:
             continue
         endpoint = endpoints[endpoint_id]
+        group = _fit_into_memory(wanted_group, endpoint, capacity)
         extra_bytes = count_extra_bytes(endpoint, group)
-        if (extra_bytes and remaining_bytes <= 0) or not capacity.has_slot_for(endpoint, extra_bytes):
+        if not capacity.has_slot_for(endpoint, extra_bytes):
+            continue
+        if extra_bytes and remaining_bytes <= 0:
+            choice.postponed_ids.add(endpoint_id)
             continue
         is_bulk = group[0].priority == BULK and group[0].trigger != "probe"
         if is_bulk and bulk_slots <= 0:
@@ -308,6 +314,13 @@ def _apply_limits(
             remaining_bytes -= extra_bytes
             capacity.acquire(endpoint, extra_bytes)
             bulk_slots -= is_bulk
+
+
+def _fit_into_memory(group: SendGroup, endpoint: EndpointSnapshot, capacity: Capacity) -> SendGroup:
+    """Return the send group, or only its first delivery if there is no memory for all of them."""
+    if len(group) == 1 or endpoint.atomic_batches:
+        return group
+    return group if capacity.has_slot_for(endpoint, count_extra_bytes(endpoint, group)) else group[:1]
 
 
 def _find_suspects(groups: Sequence[SendGroup]) -> list[SendGroup]:

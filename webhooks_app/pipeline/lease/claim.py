@@ -286,6 +286,7 @@ def claim_due(
         now=now,
         offset=offset,
     )
+    candidates.poll_again |= choice.postponed_ids
     save_buckets(tx, buckets.shared)
     lease.limits = frozenset(buckets.shared)
     lease.failed = tuple(candidates.failed)

@@ -46,10 +46,11 @@ INCLUDED_BYTES = 16_384
 # A tenant that has a request in flight starts no further one while the open requests use this much.
 MAX_OPEN_BYTES = 272 * 2**20
 # What a large request needs beyond its slot, its extra bytes, comes from a budget that owners share by the
-# same rule as the slots. The reserved part is for tenants that have no large request in flight, and suffices
-# for 600 events of the default maximum size.
+# same rule as the slots. The reserved part is for each endpoint's first large request, and for further ones
+# up to RESERVED_BYTES_PER_ENDPOINT. It suffices for 600 events of the default maximum size.
 MAX_EXTRA_BYTES = 176 * 2**20
 RESERVED_EXTRA_BYTES = 144 * 2**20
+RESERVED_BYTES_PER_ENDPOINT = 262_144 - INCLUDED_BYTES
 # A lease takes no further large requests after this many extra bytes. While the worker loads and signs them,
 # it cannot attend to its open requests.
 MAX_LEASE_BYTES = 8 * 2**20
@@ -242,7 +243,7 @@ class Capacity:
         open_bytes: the free part of MAX_OPEN_BYTES. It can be negative.
         extra_bytes: the free part of MAX_EXTRA_BYTES.
         bytes_by_owner: the extra bytes in use, with the keys of `used_by_owner`.
-        bytes_by_tenant: the same bytes, with the keys of `used_by_tenant`.
+        bytes_by_endpoint: the same bytes, by endpoint ID.
     """
 
     slots: int
@@ -256,7 +257,7 @@ class Capacity:
     open_bytes: int = MAX_OPEN_BYTES
     extra_bytes: int = MAX_EXTRA_BYTES
     bytes_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
-    bytes_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
+    bytes_by_endpoint: Counter[int] = field(default_factory=Counter)
 
     @classmethod
     def for_worker(cls, slots: int) -> "Capacity":
@@ -308,16 +309,18 @@ class Capacity:
         free_bytes = self.extra_bytes
         if free_bytes < 2 * extra_bytes:
             return False
-        if self.bytes_by_tenant[endpoint.tenant_id, endpoint.partner_id]:
+        used_bytes = self.bytes_by_endpoint[endpoint.endpoint_id]
+        if used_bytes and used_bytes + extra_bytes > RESERVED_BYTES_PER_ENDPOINT:
             free_bytes -= RESERVED_EXTRA_BYTES
         return self.bytes_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_bytes
 
     def _add_bytes(self, endpoint: EndpointSnapshot, extra_bytes: int) -> None:
         self.extra_bytes -= extra_bytes
-        for counts, key in (
+        counters: list[tuple[Counter[Any], Hashable]] = [
             (self.bytes_by_owner, endpoint.slot_owner),
-            (self.bytes_by_tenant, (endpoint.tenant_id, endpoint.partner_id)),
-        ):
+            (self.bytes_by_endpoint, endpoint.endpoint_id),
+        ]
+        for counts, key in counters:
             counts[key] += extra_bytes
             if not counts[key]:
                 del counts[key]
@@ -364,5 +367,5 @@ class Capacity:
             slow_used_by_endpoint=self.slow_used_by_endpoint.copy(),
             used_by_tenant=self.used_by_tenant.copy(),
             bytes_by_owner=self.bytes_by_owner.copy(),
-            bytes_by_tenant=self.bytes_by_tenant.copy(),
+            bytes_by_endpoint=self.bytes_by_endpoint.copy(),
         )

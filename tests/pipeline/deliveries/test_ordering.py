@@ -31,7 +31,7 @@ from tests.support.pipeline.ordered import check_lanes, crowd, ids_of, ordered, 
 from tests.support.pipeline.receiver import OK, TIMEOUT, Receiver, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db.transactions import run_transaction
-from webhooks_app.models import Delivery, Endpoint
+from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.models.delivery import BULK
 from webhooks_app.pipeline.deliveries import requeue
 from webhooks_app.pipeline.deliveries.ordering import MAX_GROUP_SIZE
@@ -53,13 +53,18 @@ def facts(rows: list[Delivery], *names: str) -> list[Any]:
     return [tuple(found[row.pk][name] for name in names) for row in rows]
 
 
-def test_large_bodies_are_not_preloaded_for_whole_send_group(receiver: Receiver):
+@pytest.mark.django_db(databases=["default", "second"])
+@pytest.mark.parametrize("is_size_known", [True, False])
+def test_large_bodies_are_not_preloaded_for_whole_send_group(receiver: Receiver, configure, is_size_known):
     """A send group of fifty could hold 12 MB while its first request hangs, and a process has hundreds."""
+    configure(OUTBOX_DATABASES=["default", "second"])
     endpoint = ordered("fifo")
-    refs = emit_for(endpoint, 9, data={"text": "x" * 100_000})
+    refs = emit_for(endpoint, 9, data={"text": "x" * 100_000}, using="second")
     inline.fan_out()
+    if not is_size_known:
+        Event.objects.update(body_bytes=None)
     lease = claim(endpoint)
-    assert len(lease.deliveries) == 9
+    assert len(lease.deliveries) == (3 if is_size_known else 9)
     assert 300_000 < sum(len(each.body or b"") for each in load_payloads(ALIAS, lease).values()) < 400_000
     send(lease)()
     assert len(receiver.requests) == 3

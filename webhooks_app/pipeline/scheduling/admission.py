@@ -43,6 +43,8 @@ DEFAULT_SLOTS = 4_096
 # The memory of an open request. Most of it is its TLS connection, and INCLUDED_BYTES are for its bodies.
 SLOT_BYTES = 114_688
 INCLUDED_BYTES = 16_384
+# Among large bodies, each connection was measured to need about this much more.
+LARGE_CONNECTION_BYTES = 65_536
 # A tenant that has a request in flight starts no further one while the open requests use this much.
 MAX_OPEN_BYTES = 272 * 2**20
 # What a large request needs beyond its slot, its extra bytes, comes from a budget that owners share by the
@@ -224,6 +226,10 @@ class EndpointSnapshot:
         return self.state.latency_ms is not None and self.state.latency_ms > SLOW_MS
 
 
+def _count_open_bytes(extra_bytes: int) -> int:
+    return SLOT_BYTES + extra_bytes + (LARGE_CONNECTION_BYTES if extra_bytes else 0)
+
+
 @dataclass(slots=True)
 class Capacity:
     """The free request slots and memory of a process, and how much of them each owner and tenant uses.
@@ -330,7 +336,7 @@ class Capacity:
         if extra_bytes:
             self._add_bytes(endpoint, extra_bytes)
         self.slots -= 1
-        self.open_bytes -= SLOT_BYTES + extra_bytes
+        self.open_bytes -= _count_open_bytes(extra_bytes)
         self.used_by_owner[endpoint.slot_owner] += 1
         self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] += 1
         if endpoint.is_new_or_slow:
@@ -343,7 +349,7 @@ class Capacity:
         if extra_bytes:
             self._add_bytes(endpoint, -extra_bytes)
         self.slots += 1
-        self.open_bytes += SLOT_BYTES + extra_bytes
+        self.open_bytes += _count_open_bytes(extra_bytes)
         tenant = endpoint.tenant_id, endpoint.partner_id
         counts: list[tuple[Counter[Any], Hashable]] = [
             (self.used_by_owner, endpoint.slot_owner),

@@ -90,7 +90,7 @@ class Receiver:
         requests = {}
 
         def send(function, *arguments):
-            with suppress(H2Error):  # The sender has given up the request.
+            with suppress(H2Error):  # The sender has canceled the request.
                 function(*arguments)
             if not writer.is_closing():
                 writer.write(h2.data_to_send())

@@ -353,9 +353,8 @@ def _defer_large_bodies(lease: Lease, payloads: dict[int, Payload]) -> None:
     for group in groups:
         endpoint = lease.endpoints[group[0].endpoint_id]
         count = len(group)
-        if (
-            not endpoint.stores_batches
-        ):  # Such a batch was limited when it was claimed, and must not be split.
+        # A stored batch was limited when it was claimed, and must not be split.
+        if not endpoint.stores_batches:
             count = count_fitting_bodies(endpoint, (sizes.get(delivery.event_id, 0) for delivery in group))
         kept_event_ids.update(delivery.event_id for delivery in group[:count])
     for group in groups:

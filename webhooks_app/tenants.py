@@ -1,5 +1,6 @@
 """Remove a tenant's access, endpoints and payloads when the customer leaves."""
 
+import logging
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -28,10 +29,15 @@ from .topics import subscriptions
 
 __all__ = ["TenantRemoval", "remove_tenant"]
 
+logger = logging.getLogger("webhooks_app.jobs")
+
 
 @dataclass(frozen=True, slots=True)
 class TenantRemoval:
-    """How many objects of each kind a removal affected, and the job that erases the payloads."""
+    """How many objects of each kind a removal affected, and the job that erases the payloads.
+
+    `payloads` is 0 if counting took too long. The finished job has the number in `done`.
+    """
 
     api_keys: int
     portal_links: int
@@ -47,7 +53,8 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
     Topic subscriptions that belong to the tenant are paused, because they would store new payloads. A worker
     runs the erasure, which covers the events that exist now. The `Tenant` row, if there is one, is kept.
 
-    It is safe to call this function again, which completes an interrupted removal.
+    If an exception interrupts the removal, a note on it and an error in the log say that the payloads remain.
+    It is safe to call this function again, which completes the removal.
 
     Raises:
         InvalidRequest: `tenant` is None, an unsaved model instance or an invalid ID.
@@ -55,6 +62,23 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
             delete endpoints.
     """
     tenant_id = _check_request(actor, tenant)
+    try:
+        counts = _remove_access_and_endpoints(actor, tenant_id)
+        job = erase(actor, tenant_id=tenant_id)
+    except BaseException as error:
+        message = (
+            f"The removal of tenant {tenant_id!r} was interrupted. Its endpoints may be deleted, but its "
+            "payloads have not been erased. Remove the tenant again."
+        )
+        logger.error("%s", message)
+        error.add_note(message)
+        raise
+    counts["payloads"] = job.total or 0
+    audit.record(actor, "tenant.removed", tenant_id, details={**counts, "job": job.public_id})
+    return TenantRemoval(**counts, job=job)
+
+
+def _remove_access_and_endpoints(actor: Actor, tenant_id: str) -> dict[str, int]:
     # Access goes first, so that the tenant cannot create endpoints or events behind the later steps.
     link_ids = list(_select_links(tenant_id).values_list("public_id", flat=True))
     for link_id in link_ids:
@@ -73,16 +97,12 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
         withdraw_pending(current().DATABASE, endpoint.pk)
         with suppress(NotFound):  # A concurrent request has deleted it.
             delete_endpoint(actor, endpoint)
-    job = erase(actor, tenant_id=tenant_id)
-    counts = {
+    return {
         "api_keys": len(key_ids),
         "portal_links": len(link_ids),
         "topic_subscriptions": len(active_subscriptions),
         "endpoints": len(endpoints),
-        "payloads": job.total or 0,
     }
-    audit.record(actor, "tenant.removed", tenant_id, details={**counts, "job": job.public_id})
-    return TenantRemoval(**counts, job=job)
 
 
 def preview_removal(tenant: Reference, *, actor: Actor) -> dict[str, int]:

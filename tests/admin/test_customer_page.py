@@ -14,7 +14,8 @@ from django.utils import timezone
 from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, list_url, listed, page_url, retry_url, settings_url
 from webhooks_app.actions.deliveries import missed
-from webhooks_app.admin import customer_page, customers, time_range
+from webhooks_app.admin import customer_page, customers
+from webhooks_app.db import time_keys
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, EndpointState, Statistic, Tenant
 
 pytestmark = pytest.mark.django_db
@@ -245,7 +246,7 @@ def test_invalid_range_is_explained_and_kept(boss, query, message):
 
 @pytest.mark.slow
 def test_delivery_range_reaches_past_the_scan_limit(boss, monkeypatch):
-    monkeypatch.setattr(time_range, "KEY_PRECISION", 1)
+    monkeypatch.setattr(time_keys, "SAMPLE_SIZE", 1)
     monkeypatch.setattr("webhooks_app.admin.base.MAX_SCANNED_ROWS", 5)
     endpoint = rows.endpoint()
     by_age = {days_ago: miss(endpoint, days_ago + 0.5) for days_ago in range(20, -1, -1)}

@@ -19,6 +19,7 @@ from django.utils.html import format_html
 
 from ..actions.access.actor import Actor
 from ..actions.endpoints.keys import NewKeys
+from ..core.counts import get_count_suffix
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint, Job
 from ..pages import texts
@@ -110,7 +111,8 @@ def handle_action_page(
         try:
             if action.count and CONFIRMATION_FIELD not in request.POST:
                 total = action.count(actor, obj, values)
-                text = f"Selected deliveries: {total:,}." if total else "No deliveries match your selection."
+                selected = f"Selected deliveries: {total:,}{get_count_suffix(total)}."
+                text = selected if total else "No deliveries match your selection."
                 button, is_counted = action.button if total else "", True
             else:
                 result = action.run(actor, obj, values)

@@ -37,6 +37,8 @@ from .pages import BACK_FIELD, CONFIRMATION_FIELD, render
 
 # A request runs a withdrawal for about this long, because the workers may be stopped.
 MAX_RUN_SECONDS: Final = 15.0
+# Counting takes a few queries for each affected endpoint. After this time, the page shows lower bounds.
+MAX_PREVIEW_SECONDS: Final = 1.5
 EMITTED_HELP: Final = "Select events by when they were emitted, instead of when they occurred."
 
 
@@ -135,11 +137,11 @@ class RecoveryForm(RepairForm):
 
     def count(self, actor: Actor) -> dict[str, Any]:
         """Count the deliveries and the endpoints."""
-        return {"recovery": preview_recovery(actor, **self.cleaned_data)}
+        return {"recovery": preview_recovery(actor, **self.cleaned_data, max_seconds=MAX_PREVIEW_SECONDS)}
 
     def start(self, actor: Actor) -> Job:
         """Create the job, which the workers run."""
-        total = preview_recovery(actor, **self.cleaned_data).deliveries
+        total = preview_recovery(actor, **self.cleaned_data, max_seconds=MAX_PREVIEW_SECONDS).deliveries
         return start_recovery(actor, total=total, **self.cleaned_data)
 
 

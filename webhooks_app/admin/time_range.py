@@ -1,29 +1,25 @@
 """The form for a time range, and the filter that applies a range and a tenant to the list of deliveries."""
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.contrib import admin
 from django.contrib.admin.options import IncorrectLookupParameters
-from django.db.models import Max, Min, QuerySet
+from django.db.models import QuerySet
 from django.http import HttpRequest, QueryDict
 from django.utils.timezone import localtime
 
+from ..actions.deliveries.period_keys import build_delivery_key_filter
 from ..actions.deliveries.periods import Period
 from ..core.text.times import is_age
 from ..db.transactions import db_now
-from ..models import Delivery, Endpoint, Event
+from ..models import Delivery, Endpoint
 from ..pages.periods import PeriodForm
 from .customer_names import get_name_or_id
 from .delivery_list import RANGE_PARAMETERS, build_time_filter, get_time_column
 from .exports import is_export
 
-# A delivery's `created_at` is the start of its transaction, so it can be this much older than the rows
-# that were inserted before it.
-MAX_DISORDER: Final = timedelta(minutes=1)
-# The search for a primary key stops when it has narrowed the key down to this many rows.
-KEY_PRECISION: Final = 5_000
 _EARLIEST: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _LATEST: Final = datetime(3000, 1, 1, tzinfo=UTC)
 
@@ -106,31 +102,4 @@ class RangeFilter(admin.ListFilter):
         queryset = queryset.filter(build_time_filter(request, period))
         if get_time_column(request) != "created_at":
             return queryset
-        if period.since:
-            # The deliveries of a delayed event are created after it was recorded.
-            due_events = Event.objects.using(queryset.db).filter(period.build_due_event_filter())
-            recorded_at = due_events.aggregate(first=Min("recorded_at"))["first"]
-            start = min(period.since, recorded_at or period.since)
-            queryset = queryset.filter(pk__gte=_find_keys(queryset.db, start - MAX_DISORDER)[0])
-        if period.until:
-            queryset = queryset.filter(pk__lte=_find_keys(queryset.db, period.until + MAX_DISORDER)[1])
-        return queryset
-
-
-def _find_keys(alias: str, at: datetime) -> tuple[int, int]:
-    """Return two primary keys between which the deliveries that were created at this time lie.
-
-    `created_at` has no index, but it increases with the primary key, which allows a binary search.
-    """
-    rows = Delivery.objects.using(alias).order_by("pk")
-    keys = rows.aggregate(low=Min("pk", default=0), high=Max("pk", default=0))
-    low = keys["low"]
-    high = keys["high"]
-    while high - low > KEY_PRECISION:
-        middle = (low + high) // 2
-        created_at = rows.filter(pk__gte=middle).values_list("created_at", flat=True).first()
-        if created_at is not None and created_at < at:
-            low = middle
-        else:
-            high = middle
-    return low, high
+        return queryset.filter(build_delivery_key_filter(queryset.db, period))

@@ -3,7 +3,9 @@
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
+
+from django.db.models import QuerySet
 
 T = TypeVar("T")
 
@@ -29,17 +31,26 @@ def scan_key_ranges(
     after: int,
     last: int,
     limit: int,
+    find_next: Callable[[int], int | None] = lambda after: after + 1,
 ) -> ScanResult[T]:
     """Collect up to `limit` rows with `after < key <= last`, scanning for about half a second at most.
 
     Args:
         read: Called as `read(low, high, limit)`. It returns rows with `low < key <= high` in key order.
         key: Returns a row's key.
+        find_next: Returns the first key after its argument that can match, or None if none can. The scan
+            jumps there when it starts, and after a range without matches.
     """
     rows: list[T] = []
     range_size = INITIAL_RANGE_SIZE
     deadline = time.monotonic() + SCAN_TIMEOUT_SECONDS
+    found: Sequence[T] = ()
     while after < last and len(rows) < limit:
+        if not found:
+            next_key = find_next(after)
+            if next_key is None or next_key > last:
+                return ScanResult(rows, last)
+            after = next_key - 1
         started = time.monotonic()
         high = min(after + range_size, last)
         remaining = limit - len(rows)
@@ -53,3 +64,11 @@ def scan_key_ranges(
         if len(found) < remaining // GROWTH_FACTOR and now + GROWTH_FACTOR * (now - started) < deadline:
             range_size = min(range_size * GROWTH_FACTOR, MAX_RANGE_SIZE)
     return ScanResult(rows, after)
+
+
+def find_next_key(rows: QuerySet[Any], after: int, column: str = "pk") -> int | None:
+    """Return the lowest value above `after` of an indexed column, or None."""
+    key: int | None = (
+        rows.filter(**{f"{column}__gt": after}).order_by(column).values_list(column, flat=True).first()
+    )
+    return key

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import groupby, starmap
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from django.db.models import CharField, F, Lookup, Model, Q, QuerySet
 
@@ -158,6 +159,41 @@ def limit_scan(queryset: QuerySet[Any], *keys: str) -> ScanLimiter:
     return bound_scan
 
 
+def find_previous_key(rows: QuerySet[Any], last: Any) -> Any:
+    """Return the highest primary key of the rows that is below `last`, if that is set, or else None."""
+    earlier = rows if last is None else rows.filter(pk__lt=last)
+    return earlier.order_by("-pk").values_list("pk", flat=True).first()
+
+
+def skip_other_periods(
+    limiter: ScanLimiter, find_previous: Callable[[Any], Any], *keys: str, has_until: bool
+) -> ScanLimiter:
+    """Make a scan jump over the rows that lie outside a list's period.
+
+    Args:
+        find_previous: Takes a value of the first key, or None for the start of the list. It returns the
+            value at which the next row of the period can be, or None if no such row follows.
+        has_until: Whether the period has an end, so that the first page should jump too.
+    """
+
+    def build_key_before(value: Any) -> Key:
+        # A second column of 0 is below every row that has the same first column.
+        return [UUID(int=value.int + 1) if isinstance(value, UUID) else value + 1, 0][: len(keys)]
+
+    def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
+        if last is None and has_until:
+            if (first := find_previous(None)) is None:
+                return Q(pk__in=()), None
+            last = build_key_before(first)
+        condition, lowest = limiter(last, limit)
+        condition &= build_range_filter(keys, last, lowest)
+        if lowest is None or (following := find_previous(lowest[0])) is None:
+            return condition, None
+        return condition, lowest if following == lowest[0] else build_key_before(following)
+
+    return bound_scan
+
+
 def _is_after_cursor(pair: tuple[Any, Any], cursor: tuple[Any, Any]) -> bool:
     """Return whether a row comes after the cursor in descending order.
 
@@ -173,13 +209,11 @@ def limit_scan_per_owner(
     *keys: str,
     is_filtered: bool,
     only: str = "",
-    since: Any = None,
-    until: Any = None,
 ) -> ScanLimiter:
     """Limit each page to scanning the newest rows of each owner, ordered by the first key.
 
-    If `is_filtered` is true, more rows are scanned because the filters may exclude most of them. `since` and
-    `until` bound the first key. See `fetch_newest_per_owner` for the other arguments.
+    If `is_filtered` is true, more rows are scanned because the filters may exclude most of them. See
+    `fetch_newest_per_owner` for the other arguments.
     """
     field: Any = model._meta.get_field(keys[0])
 
@@ -188,8 +222,7 @@ def limit_scan_per_owner(
         count = limit + 1 + (last is not None)
         if is_filtered:
             count += max(0, MAX_SCANNED_ROWS // max(1, sum(map(len, owners.values()))) - limit)
-        # The scan starts at the cursor or at `until`, whichever is older.
-        upper_bound = min((each for each in (last and field.to_python(last[0]), until) if each), default=None)
+        upper_bound = None if last is None else field.to_python(last[0])
         pairs, lowest = fetch_newest_per_owner(
             conf.current().DATABASE, model, owners, key=keys[0], last=upper_bound, count=count, only=only
         )
@@ -206,8 +239,6 @@ def limit_scan_per_owner(
             if len(pairs) > limit + 1:
                 pairs, lowest_key = pairs[: limit + 1], pairs[limit]
         condition = Q(InArray(F("pk"), [pk for _, pk in pairs]))
-        if lowest_key is None or (since and field.to_python(lowest_key[0]) < since):
-            return condition, None
-        return condition, lowest_key[: len(keys)]
+        return condition, None if lowest_key is None else lowest_key[: len(keys)]
 
     return bound_scan

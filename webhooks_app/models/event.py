@@ -12,6 +12,7 @@ from django.db.models import Func, Q, Value
 from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import IsNull
 
+from .out_of_order import IsOutOfOrder
 from .search_key import NumberSuffix, SearchKey
 from .utc_datetime import UTCDateTimeField
 
@@ -19,6 +20,7 @@ from .utc_datetime import UTCDateTimeField
 # from the original event's body. A worker that runs django-webhooks-app 0.1.0 treats this alias as an
 # unreachable outbox, and therefore leaves the delivery to newer workers.
 REPLAY_COPY_ALIAS: Final = ""
+IS_OUT_OF_ORDER: Final = Q(IsOutOfOrder("fanned_out_at", "occurred_at", "recorded_at"))
 
 
 class Event(models.Model):
@@ -114,6 +116,12 @@ class Event(models.Model):
             ),
             models.Index(
                 fields=["deliver_at"], name="webhooks_event_delayed", condition=Q(deliver_at__isnull=False)
+            ),
+            # All other events of a period are found by their primary keys. See `db.time_keys`.
+            models.Index(
+                fields=["occurred_at", "recorded_at"],
+                name="webhooks_event_out_of_order",
+                condition=IS_OUT_OF_ORDER,
             ),
             # Partial indexes for API keys that are restricted to the test environment.
             models.Index(
@@ -242,6 +250,12 @@ class OutboxEntry(models.Model):
                 fields=["transaction_id"],
                 name="webhooks_outbox_by_transaction",
                 condition=Q(dispatched_at__isnull=True, transaction_id__isnull=False),
+            ),
+            # An erasure uses this index. Fan-out writes to it, and `emit()` does not.
+            models.Index(
+                fields=["tenant_id", "id"],
+                name="webhooks_outbox_fanned_out",
+                condition=Q(dispatched_at__isnull=False, tenant_id__isnull=False),
             ),
             models.Index(
                 fields=["id"], name="webhooks_outbox_set_aside", condition=Q(set_aside_at__isnull=False)

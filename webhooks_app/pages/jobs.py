@@ -6,6 +6,8 @@ from django.http import HttpRequest
 from django.utils import timezone
 
 from .. import conf
+from ..actions.jobs.recover import UNCOUNTED
+from ..core.counts import LowerBound
 from ..models import Job
 from ..ops.recovered import count_recovery_outcomes
 from ..ops.undelivered.account import Account, load_account
@@ -22,6 +24,8 @@ def build_progress_context(
     disabled, `held` is the number of the job's deliveries that are pending.
     """
     if job.finished_at is None:
+        if UNCOUNTED in job.params:
+            job.total = LowerBound(job.total or 0)
         return {"recovered": None, "live": watch_job(request, job)}
     if job.kind != Job.Kind.RECOVER or job.endpoint is None:
         return {"recovered": None, "live": ""}

@@ -13,6 +13,7 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import get_language_bidi, gettext, pgettext
 
+from ..core.counts import get_count_suffix
 from ..core.json.numbers import ExactEncoder, loads_exact
 from ..core.text.readable import make_block_readable, make_readable
 from ..core.text.texts import Text
@@ -49,8 +50,8 @@ def isolate_bidi(text: str) -> str:
 
 
 def format_number(number: Any) -> str:
-    """Format a number with the thousands separator of the active language."""
-    return number_format(number, force_grouping=True)
+    """Format a number with the thousands separator of the active language, and a lower bound with "+"."""
+    return number_format(number, force_grouping=True) + get_count_suffix(number)
 
 
 MAX_BLOCK_LENGTH, MAX_ERROR_LENGTH, MAX_JSON_DEPTH = 20_000, 160, 20

@@ -28,6 +28,8 @@ from ...tenancy import Retention, load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
 from .filtering import evaluate_filter
+from .period_keys import EventKeys
+from .periods import Period
 
 # A count reads at most this many payloads, and assumes that the other events pass the payload filter.
 MAX_COUNTED_PAYLOADS = 5_000
@@ -120,6 +122,12 @@ class EligibleEvents:
         scope_fields = {"tenant_id": endpoint.tenant_id, "partner_id": partner_id}
         scope_filter = {name: value for name, value in scope_fields.items() if value is not None}
         return Event.objects.using(self._alias).filter(**scope_filter)
+
+    def build_key_filter(self, period: Period) -> Q:
+        """Return a filter that keeps a query for a period from reading the events of all other periods."""
+        if self._endpoint.scope != "platform":  # The index of the tenant or partner has the time.
+            return Q()
+        return EventKeys(self._alias, period).build_filter()
 
     def matches(self, event: Event) -> bool:
         """Return whether the event matches the endpoint's scope and filters, regardless of its age.

@@ -5,7 +5,7 @@ it can be short or empty even though more matches follow.
 """
 
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from heapq import nlargest
 from typing import Final, Self
@@ -14,11 +14,12 @@ from django.db.models import F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.lookups import IsNull
 
 from ... import conf
-from ...db.keyset import InArray, Key, ScanLimiter, build_range_filter
-from ...db.transactions import db_now, open_cursor
+from ...db.keyset import InArray, Key, ScanLimiter, skip_other_periods
+from ...db.transactions import db_now
 from ...models import Attempt, Delivery, Endpoint, Event
 from ..access.actor import Actor
 from .newest import limit_delivery_scan, limit_scan_per_endpoint
+from .period_keys import build_delivery_key_filter, find_previous_delivered_event
 from .periods import Period
 from .query import build_query
 from .search import MAX_INDEX_MATCHES, EventMatches, search_events
@@ -28,18 +29,6 @@ FIRST_SEARCH_SCAN_ROWS: Final = 250
 # For a search with many matches, pages after the first read up to this many events from the search index.
 # They can then skip directly to old matches, which a scan would take long to reach.
 MAX_CANDIDATES: Final = 50_000
-# This binary search narrows the primary keys to a range of 32 around the given time, and returns the first
-# event after that range. It returns NULL if no event is known to be recorded after that time.
-_LATER_EVENT_SQL: Final = """WITH RECURSIVE step(low, size) AS (
-SELECT (SELECT min(id) FROM webhooks_app_event),
-(SELECT max(id) FROM webhooks_app_event) - (SELECT min(id) FROM webhooks_app_event)
-UNION ALL SELECT CASE WHEN (SELECT recorded_at >= %(time)s FROM webhooks_app_event WHERE id >= low + size / 2
-ORDER BY id LIMIT 1) THEN low ELSE low + size / 2 END, size - size / 2 FROM step WHERE size > 32)
-SELECT min((SELECT CASE WHEN recorded_at >= %(time)s AND fanned_out_at >= %(time)s THEN id END
-FROM webhooks_app_event WHERE id >= low + size ORDER BY id LIMIT 1)) FROM step"""
-# A delivery's `created_at` is read from the clock shortly before its event is inserted, so it can be slightly
-# earlier than the event's position in the table suggests. This margin covers the difference.
-_CLOCK_MARGIN: Final = timedelta(seconds=2)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +90,8 @@ class DeliverySelection:
 
     def select_all(self) -> QuerySet[Delivery]:
         """Return the deliveries, in a form that is efficient for reading all of them."""
-        return self._filter(*(Q(event__in=each.rows) for each in self.events if each.ids is None))
+        in_period = build_delivery_key_filter(conf.current().DATABASE, self._build_period())
+        return self._filter(in_period, *(Q(event__in=each.rows) for each in self.events if each.ids is None))
 
     def select_page(self) -> QuerySet[Delivery]:
         """Return the deliveries, in a form that is efficient within the bounds of `limit_scan()`."""
@@ -137,10 +127,11 @@ class DeliverySelection:
             if self.is_quick_scan(last):
                 is_filtered, limit = False, FIRST_SEARCH_SCAN_ROWS
             limiter = self._build_limiter(*keys, is_dead=self.is_dead, is_filtered=is_filtered)
-            if last is None and self.until and (event_id := _find_later_event(self.until)):
-                start = [event_id, 0][: len(keys)]
-                scanned, lowest = limiter(start, limit)
-                return scanned & build_range_filter(keys, start, None), lowest
+            if self.since or self.until:
+                find_previous = partial(
+                    find_previous_delivered_event, self._select_any_period(), self._build_period()
+                )
+                limiter = skip_other_periods(limiter, find_previous, *keys, has_until=bool(self.until))
             return limiter(last, limit)
 
         return bound_scan
@@ -162,26 +153,17 @@ class DeliverySelection:
             return limit_scan_per_endpoint([self.endpoint_id], *keys, **options)
         return limit_delivery_scan(self.endpoints, *keys, **options)
 
-    def _filter(self, *conditions: Q) -> QuerySet[Delivery]:
+    def _build_period(self) -> Period:
         now = db_now(conf.current().DATABASE) if self.since else None
+        return Period(since=self.since, until=self.until, due_by=now)
+
+    def _filter(self, *conditions: Q) -> QuerySet[Delivery]:
+        is_in_period = self._build_period().build_delivery_filter("created_at")
+        return self._select_any_period().filter(is_in_period, *conditions)
+
+    def _select_any_period(self) -> QuerySet[Delivery]:
         return Delivery.objects.filter(
             self.condition,
-            Period(since=self.since, until=self.until, due_by=now).build_delivery_filter("created_at"),
             *(InArray(F("event_id"), each.ids) for each in self.events if each.ids is not None),
-            *conditions,
             Q(endpoint=self.endpoint_id) if self.endpoint_id else Q(endpoint__in=self.endpoints.order_by()),
         )
-
-
-def _find_later_event(time: datetime) -> int | None:
-    """Return the primary key of one of the first events that were recorded after `time`.
-
-    Neither this event nor one with a higher key can have a delivery from before `time`. A list can therefore
-    start here, without an index on the creation time.
-    """
-    if time.year == datetime.max.year:  # Adding the margin could overflow.
-        return None
-    with open_cursor(conf.current().DATABASE) as tx:
-        tx.execute(_LATER_EVENT_SQL, {"time": time + _CLOCK_MARGIN})
-        (event_id,) = tx.fetchone()
-    return None if event_id is None else int(event_id)

@@ -34,6 +34,7 @@ from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint_without_state
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, get_partner_id
+from .period_keys import EventKeys
 from .periods import Period
 from .replay_selection import check_time_range
 
@@ -122,8 +123,6 @@ def get_delivery_pk(event: Event) -> int | None:
 CHUNK_SIZE, MAX_CHUNKS = 5_000, 10
 # The number of payloads that are read per chunk if the endpoint has a payload filter.
 FILTERED_CHUNK_SIZE = 500
-# A safe upper bound on how far `occurred_at` can be ahead of `recorded_at`.
-MAX_CLOCK_SKEW = timedelta(days=1)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _CURSOR = re.compile(r"(d?)([0-9]{1,18})\.([0-9]{1,18})")
@@ -246,7 +245,6 @@ class _Search:
         self, endpoint: Endpoint, eligible: EligibleEvents, time_range: TimeRange, *, is_due_part: bool
     ) -> None:
         self._eligible = eligible
-        self._time_range = time_range
         self._is_due_part = is_due_part
         # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
         scans_all = endpoint.scope == "platform" and not is_due_part
@@ -257,6 +255,9 @@ class _Search:
             else time_range.build_range_filter("occurred_at")
         )
         self._scanned_events = eligible.select_in_scope()
+        self._period_keys = (
+            EventKeys(self._scanned_events.db, time_range, has_due_events=False) if scans_all else None
+        )
         if not scans_all:
             # Exclude the events of the other environment (`live` or `test`), so that the number of pages does
             # not reveal how many there are.
@@ -270,7 +271,12 @@ class _Search:
         """Return up to `limit` events after `position` (None for the start), and the next position."""
         page: list[Event] = []
         for _ in range(MAX_CHUNKS):
-            end, is_last = self._find_chunk_end(position)
+            if self._period_keys is not None:
+                key = self._period_keys.find_previous(position and position.key - 1)
+                if key is None:
+                    return page, None
+                position = _Position(_EPOCH, key + 1, is_due_part=False)
+            end = self._find_chunk_end(position)
             size = FILTERED_CHUNK_SIZE if self._eligible.payload_filter else limit - len(page)
             found = list(self._select_range(self._missed, position, end)[:size])
             self._eligible.prefetch(event.pk for event in found)
@@ -279,7 +285,7 @@ class _Search:
                 return page[:limit], self._get_position(page[limit - 1])
             if len(found) == size:
                 position = self._get_position(found[-1])
-            elif is_last:
+            elif end is None:
                 return page, None
             else:
                 position = end
@@ -296,18 +302,11 @@ class _Search:
         # Once the payload has been removed, only a delivery shows that the event passed the payload filter.
         return self._eligible.filter_results.get(event.pk, True) or get_delivery_pk(event) is not None
 
-    def _find_chunk_end(self, position: _Position | None) -> tuple[_Position | None, bool]:
-        """Return the end of the next chunk (None at the end of the table), and whether it is the last chunk.
-
-        The scan stops at events recorded well before the time range, because they cannot have occurred in it.
-        """
+    def _find_chunk_end(self, position: _Position | None) -> _Position | None:
+        """Return the end of the next chunk, or None if it is the last one."""
         ends = self._select_range(self._scanned_events, position, None)[CHUNK_SIZE - 1 : CHUNK_SIZE]
-        found = ends.values_list("occurred_at", "pk", "recorded_at").first()
-        if found is None:
-            return None, True
-        occurred_at, pk, recorded_at = found
-        is_last = not self._is_due_part and recorded_at < self._time_range.since - MAX_CLOCK_SKEW
-        return _Position(occurred_at, pk, self._is_due_part), is_last
+        found = ends.values_list("occurred_at", "pk").first()
+        return found and _Position(*found, self._is_due_part)
 
     def _select_range(
         self, rows: QuerySet[Event], position: _Position | None, end: _Position | None

@@ -31,14 +31,14 @@ class Period:
 
     def build_due_event_filter(self) -> Q:
         """Return a filter for the delayed events that occurred before the period and became due in it."""
-        return self._build_due_filter("deliver_at") & Q(**{f"{self.event_column}__lt": self.since})
+        return self.build_due_filter("deliver_at") & Q(**{f"{self.event_column}__lt": self.since})
 
     def build_delivery_filter(self, column: str = "occurred_at") -> Q:
         """Return a filter for the deliveries whose `column` or whose event's due time is in the period."""
         if self.since is None:
             return self.build_range_filter(column)
         # A debounced delivery has `delayed_until` too.
-        is_due = self._build_due_filter("delayed_until") & Q(debounce_key=None)
+        is_due = self.build_due_filter("delayed_until") & Q(debounce_key=None)
         return self.build_range_filter(column) | is_due
 
     def build_range_filter(self, column: str) -> Q:
@@ -46,6 +46,7 @@ class Period:
         bounds = {f"{column}__gte": self.since, f"{column}__lt": self.until}
         return Q(**{lookup: time for lookup, time in bounds.items() if time is not None})
 
-    def _build_due_filter(self, column: str) -> Q:
+    def build_due_filter(self, column: str) -> Q:
+        """Return a filter for the rows whose due time `column` is in the period."""
         has_passed = Q() if self.due_by is None else Q(**{f"{column}__lte": self.due_by})
         return self.build_range_filter(column) & has_passed

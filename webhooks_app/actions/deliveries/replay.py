@@ -251,8 +251,8 @@ def _find_events(
     alias, target = conf.current().DATABASE, get_endpoint(actor, (to or endpoint).public_id)
     eligible = EligibleEvents(alias, target, transactions.db_now(alias), partner_id=get_partner_id(actor))
     events = select_events(alias, eligible, request, source_id=endpoint.pk)
-    in_scope = visible_events(actor) & eligible.select_in_scope()
-    return _FoundEvents(events, list_requested_ids(in_scope, request, source_id=endpoint.pk))
+    requested_ids = list_requested_ids(visible_events(actor), eligible, request, source_id=endpoint.pk)
+    return _FoundEvents(events, requested_ids)
 
 
 def _lock_target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpoint:

@@ -122,7 +122,7 @@ def select_events(
         InvalidRequest: More than 1,000 events match.
     """
     rows = eligible.select_unexpired().filter(
-        has_payload(), _build_request_filter(alias, request, source_id), replay_of__isnull=True
+        has_payload(), _build_request_filter(alias, eligible, request, source_id), replay_of__isnull=True
     )
     if eligible.payload_filter is not None:
         event_pks = list(rows.values_list("pk", flat=True)[: MAX_FILTERED_EVENTS + 1])
@@ -150,7 +150,9 @@ def select_events(
     return events
 
 
-def list_requested_ids(events: QuerySet[Event], request: ReplayRequest, *, source_id: int) -> Sequence[str]:
+def list_requested_ids(
+    events: QuerySet[Event], eligible: EligibleEvents, request: ReplayRequest, *, source_id: int
+) -> Sequence[str]:
     """Return the IDs of the events that the caller expects to be replayed, whether or not they can be.
 
     For a time range, these are the events in the range that have a delivery at the endpoint `source_id`. At
@@ -159,17 +161,20 @@ def list_requested_ids(events: QuerySet[Event], request: ReplayRequest, *, sourc
     if request.event_ids is not None:
         return request.event_ids
     deliveries = Delivery.objects.using(events.db).filter(endpoint_id=source_id, event_id=OuterRef("pk"))
-    rows = events.filter(
-        _build_request_filter(events.db, request, source_id), Exists(deliveries), replay_of__isnull=True
+    rows = (events & eligible.select_in_scope()).filter(
+        _build_request_filter(events.db, eligible, request, source_id),
+        Exists(deliveries),
+        replay_of__isnull=True,
     )
     return list(rows.order_by("occurred_at", "pk").values_list("public_id", flat=True)[: 2 * MAX_EVENTS])
 
 
-def _build_request_filter(alias: str, request: ReplayRequest, source_id: int) -> Q:
+def _build_request_filter(alias: str, eligible: EligibleEvents, request: ReplayRequest, source_id: int) -> Q:
     if request.event_ids is not None:
         # Drop malformed IDs, because some characters would cause a database error.
         return Q(public_id__in=[text for text in request.event_ids if EVENT_ID.fullmatch(text)])
-    condition = Period(since=request.since, until=request.until, due_by=db_now(alias)).build_event_filter()
+    period = Period(since=request.since, until=request.until, due_by=db_now(alias))
+    condition = period.build_event_filter() & eligible.build_key_filter(period)
     if request.event_type is not None:
         condition &= Q(type=request.event_type)
     if request.status is not None:

@@ -10,7 +10,8 @@ from django.db.models import Max, Q, QuerySet
 from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
 from ...db import transactions
-from ...db.key_ranges import scan_key_ranges
+from ...db.key_ranges import find_next_key, scan_key_ranges
+from ...db.time_keys import find_key_bounds
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Job
 from ...pipeline.deliveries.requeue import QueueItem
@@ -196,7 +197,16 @@ class RetrySteps:
         def read(low: int, high: int, limit: int) -> list[Delivery]:
             return list(selected.filter(pk__gt=low, pk__lte=high).order_by("pk")[:limit])
 
-        found = scan_key_ranges(read, lambda row: row.pk, after=job.cursor, last=last_pk, limit=BATCH_SIZE)
+        def find_next(after: int) -> int | None:
+            if after:
+                return find_next_key(Delivery.objects.using(alias), after)
+            # This costs as much as the count that preceded the job.
+            bounds = find_key_bounds(_apply_filters(rows, job.params))
+            return bounds and bounds[0]
+
+        found = scan_key_ranges(
+            read, lambda row: row.pk, after=job.cursor, last=last_pk, limit=BATCH_SIZE, find_next=find_next
+        )
         accepted = _filter_eligible(alias, found.rows)
         return JobBatch(accepted, found.cursor, found.cursor >= last_pk, len(found.rows) - len(accepted))
 

@@ -100,6 +100,12 @@ def build_unclaimed_filter(now: datetime) -> Q:
 def count_rows(rows: QuerySet[Any], path: str) -> int:
     """Count a job's rows. Raise InvalidRequest for the field `path` if there are too many for one job."""
     total = rows.order_by()[: MAX_TOTAL + 1].count()
+    check_total(total, path)
+    return total
+
+
+def check_total(total: int, path: str) -> None:
+    """Raise InvalidRequest for the field `path` if a count is too high for one job."""
     if total > MAX_TOTAL:
         raise InvalidRequest(
             [
@@ -111,7 +117,6 @@ def count_rows(rows: QuerySet[Any], path: str) -> int:
                 )
             ]
         )
-    return total
 
 
 def get_job_endpoint(alias: str, job: Job) -> Endpoint | None:

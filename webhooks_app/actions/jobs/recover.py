@@ -9,22 +9,23 @@ In this module, `error_field` is the request field for which an error is reporte
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
 
-from django.db.models import Count, Exists, Max, OuterRef, Q, QuerySet
+from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from ... import conf
+from ...core.counts import LowerBound
 from ...core.states import DEAD_LETTERED
 from ...db import transactions
 from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx
+from ...exceptions import QuotaExceeded
 from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline.deliveries.requeue import QueueItem
+from ...pipeline.emitting.quotas import ROW_BYTES
 from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import limit_query_time
+from ..access.quotas import charge, limit_query_time
 from ..access.visible import get_endpoint, not_found, require_event_type_permissions, visible_endpoints
-from ..deliveries.cancel import select_queued
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
 from ..deliveries.missed import (
     RECOVERABLE_STATES,
@@ -33,6 +34,9 @@ from ..deliveries.missed import (
     filter_missed,
     get_delivery_pk,
 )
+from ..deliveries.missed_counts import MIN_RETRY_DELAY, count_missed, select_missed
+from ..deliveries.period_keys import EventKeys
+from ..deliveries.periods import Period
 from ..deliveries.replay_selection import check_time_range
 from ..endpoints.change import check_enabled
 from ..endpoints.fields import ErrorCollector
@@ -42,13 +46,13 @@ from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
 from .queue_batch import lock_orderings, queue_batch
 from .rows import save_params
 
-# A recovery does not restart a pending delivery whose next retry is due within this time anyway.
-MIN_RETRY_DELAY = timedelta(minutes=1)
 # The final state of deliveries that become due while their endpoint is disabled.
 CATCH_UP_STATES = (DEAD_LETTERED,)
 # `fanned_out_at` records the start of a fan-out. A fan-out that started shortly before the endpoint was
 # disabled may still have skipped the endpoint, so a catch-up looks back by this much extra time.
 MAX_FAN_OUT_DURATION = timedelta(minutes=1)
+# A job has this parameter if its total is a lower bound. The value is the scope that pays for the rest.
+UNCOUNTED = "uncounted"
 
 
 def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> Job:
@@ -60,7 +64,8 @@ def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetim
     - Pending deliveries whose last attempt failed and whose next retry is more than a minute away.
     - Matching events that were never queued, for example while the endpoint was disabled or did not exist.
 
-    Events that are expired or past their retention period are never sent.
+    Events that are expired or past their retention period are never sent. If the range has many events, the
+    job's `total` starts as a lower bound, and rises as the job finds more.
 
     Args:
         since: The earliest `occurred_at`. Earlier delayed events are included if they became due in the
@@ -68,7 +73,7 @@ def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetim
         until: The exclusive end of the range. By default, all events recorded so far are included.
 
     Raises:
-        InvalidRequest: The range is invalid or contains more than a million events.
+        InvalidRequest: The range is invalid, or more than a million events were counted.
         Conflict: The endpoint is disabled (`webhook_disabled`).
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay` or a sensitive event type's permission.
@@ -100,7 +105,8 @@ def count_from_earliest(endpoint: Endpoint) -> int:
     """
     alias = conf.current().DATABASE
     eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias))
-    return _count_missed(eligible, endpoint, TimeRange.clamp_to_retention(eligible, None, None), "from")
+    time_range = TimeRange.clamp_to_retention(eligible, None, None)
+    return jobs.count_rows(eligible.exclude_filtered(select_missed(eligible, endpoint, time_range)), "from")
 
 
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
@@ -157,7 +163,7 @@ def _build_disabled_filter(endpoint: Endpoint, disabled_at: datetime) -> Q:
 def count_recoverable(
     actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None
 ) -> int:
-    """Return the maximum number of events that `recover` would queue. It has the same exceptions."""
+    """Count the events that `recover` would queue, or return a `LowerBound`. The exceptions are the same."""
     require(actor, WEBHOOKS_REPLAY)
     _validate_range(since, until)
     return _prepare_selection(actor, endpoint, since=since, until=until, error_field="since").total
@@ -166,7 +172,7 @@ def count_recoverable(
 def count_recoverable_since(
     actor: Actor, endpoint: Endpoint, start_times: Iterable[datetime]
 ) -> dict[datetime, int]:
-    """Return the number of recoverable events for each start time.
+    """Return the number of recoverable events, or a `LowerBound`, for each start time.
 
     Start times with too many events for one job are omitted. The endpoint is not loaded again, so it must be
     current. The exceptions are those of `recover`.
@@ -178,22 +184,9 @@ def count_recoverable_since(
     ranges = {since: TimeRange.clamp_to_retention(eligible, since, None) for since in start_times}
     if not ranges:
         return {}
-    events, deliveries = _select_missed(eligible, endpoint, ranges[min(ranges)])
-    event_filters = [time_range.build_event_filter() for time_range in ranges.values()]
-    delivery_filters = [time_range.build_delivery_filter() for time_range in ranges.values()]
     with limit_query_time(actor, "since"):
-        counts = zip(
-            _count_each(events, event_filters), _count_each(deliveries, delivery_filters), strict=True
-        )
-    totals = dict(zip(ranges, map(sum, counts), strict=True))
+        totals = dict(zip(ranges, count_missed(eligible, endpoint, list(ranges.values())), strict=True))
     return {since: total for since, total in totals.items() if total <= jobs.MAX_TOTAL}
-
-
-def _count_each(rows: QuerySet[Any], filters: Iterable[Q]) -> list[int]:
-    """Return how many rows match each filter, with one query."""
-    aggregates = {f"count_{index}": Count("pk", filter=condition) for index, condition in enumerate(filters)}
-    counts = rows.aggregate(**aggregates)
-    return [counts[name] for name in aggregates]
 
 
 def _validate_range(since: object, until: object) -> None:
@@ -229,7 +222,8 @@ def _prepare_selection(
     time_range = TimeRange.clamp_to_retention(eligible, since, until)
     if total is None:
         with limit_query_time(actor, error_field):
-            total = _count_missed(eligible, current, time_range, error_field)
+            (total,) = count_missed(eligible, current, [time_range])
+        jobs.check_total(total, error_field)
     return _Selection(current, time_range, total)
 
 
@@ -243,42 +237,22 @@ def _get_recoverable_events(actor: Actor, endpoint: Endpoint) -> EligibleEvents:
     return EligibleEvents(alias, endpoint, now, partner_id=get_partner_id(actor), retention=retention)
 
 
-def _count_missed(
-    eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange, error_field: str
-) -> int:
-    return sum(jobs.count_rows(rows, error_field) for rows in _select_missed(eligible, endpoint, time_range))
-
-
-def _select_missed(
-    eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange
-) -> tuple[QuerySet[Any], QuerySet[Any]]:
-    """Return the events that a recovery would queue, and the pending deliveries that it would make due."""
-    rows = filter_missed(
-        eligible.select_unexpired().filter(has_payload()), endpoint, time_range, states=RECOVERABLE_STATES
-    )
-    # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
-    scheduled = select_queued(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
-    scheduled = scheduled.filter(
-        time_range.build_delivery_filter(),
-        due_at__gt=eligible.now + MIN_RETRY_DELAY,
-        occurred_at__gte=eligible.retention_cutoff,
-    )
-    return eligible.exclude_filtered(rows), eligible.exclude_filtered(scheduled, "event_id")
-
-
 def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) -> Job:
     time_range = selection.time_range
     max_event_pk = Event.objects.aggregate(last=Max("pk"))["last"]
+    # The storage quota is charged for the total. The job charges for the events that were not counted.
+    uncounted = {UNCOUNTED: [actor.scope, actor.scope_id]} if isinstance(selection.total, LowerBound) else {}
     return jobs.create_job(
         actor,
         Job.Kind.RECOVER,
         endpoint=selection.endpoint,
-        total=selection.total,
+        total=int(selection.total),
         params={
             "since": time_range.since.isoformat(),
             "until": time_range.until and time_range.until.isoformat(),
             "last": max_event_pk or 0,
             "partner_id": get_partner_id(actor),
+            **uncounted,
             **extra_params,
         },
         action="webhook.recovery_begun",
@@ -286,7 +260,13 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
 
 
 def find_missed_batch(
-    eligible: EligibleEvents, endpoint: Endpoint, missed: QuerySet[Event], *, after: int, last: int
+    eligible: EligibleEvents,
+    endpoint: Endpoint,
+    missed: QuerySet[Event],
+    period: Period,
+    *,
+    after: int,
+    last: int,
 ) -> JobBatch:
     """Return the next batch of a result of `filter_missed()`, among the events with `after < pk <= last`."""
     rows = annotate_delivery_pk(missed, endpoint).only(*EVENT_COLUMNS).order_by("pk")
@@ -294,7 +274,10 @@ def find_missed_batch(
     def read(low: int, high: int, limit: int) -> list[Event]:
         return list(rows.filter(pk__gt=low, pk__lte=high)[:limit])
 
-    found = scan_key_ranges(read, lambda event: event.pk, after=after, last=last, limit=BATCH_SIZE)
+    find_next = EventKeys(missed.db, period).find_next
+    found = scan_key_ranges(
+        read, lambda event: event.pk, after=after, last=last, limit=BATCH_SIZE, find_next=find_next
+    )
     eligible.prefetch(event.pk for event in found.rows)
     matching = [event for event in found.rows if not eligible.is_filtered_out(event.pk)]
     accepted = [event for event in matching if eligible.accepts(event)]
@@ -332,7 +315,7 @@ class RecoverSteps:
             states=CATCH_UP_STATES if disabled_at else RECOVERABLE_STATES,
             due_after=eligible.now + MIN_RETRY_DELAY,
         )
-        return find_missed_batch(eligible, endpoint, missed, after=job.cursor, last=last_event_pk)
+        return find_missed_batch(eligible, endpoint, missed, time_range, after=job.cursor, last=last_event_pk)
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch. If the endpoint is disabled, stop the job. If it is deleted, skip the batch."""
@@ -344,9 +327,20 @@ class RecoverSteps:
         if ordering is None:
             return BatchResult(error="webhook_disabled")
         items = [QueueItem.from_event(event, ordering, get_delivery_pk(event)) for event in batch.rows]
+        try:
+            _charge_uncounted(job, len(items))
+        except QuotaExceeded as error:
+            return BatchResult(error=error.code)
         queued = queue_batch(tx, job, endpoint_id, items, now=now)
         if queued and not job.done:
             # Record the first event, so that the outcome of the job's deliveries can be looked up.
             save_params(tx, job.pk, {**job.params, "first": items[0].event_id})
         skipped = batch.skipped + len(items) - queued
         return BatchResult(queued, skipped)
+
+
+def _charge_uncounted(job: Job, batch_size: int) -> None:
+    """Charge the storage quota for the part of a batch that exceeds the job's total."""
+    excess = job.done + batch_size - max(job.done, job.total or 0)
+    if UNCOUNTED in job.params and excess > 0:
+        charge(Actor(job.actor_kind, job.actor_id, *job.params[UNCOUNTED]), ROW_BYTES * excess)

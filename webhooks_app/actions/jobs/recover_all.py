@@ -5,10 +5,13 @@ the job queues only what an endpoint is still owed. It leaves out the events tha
 were missed while the endpoint was disabled for another reason than failing, and those that did not match the
 endpoint when they were emitted.
 
-The job first enables endpoints, if requested, and then visits each endpoint in the order of the primary keys.
+The job first enables endpoints, if requested, and then visits the affected endpoints in the order of their
+primary keys.
 """
 
-from collections.abc import Sequence
+import math
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
@@ -17,16 +20,20 @@ from typing import Final
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from ... import conf
+from ...core.counts import LowerBound
+from ...core.states import PENDING
 from ...db import transactions
 from ...db.transactions import Tx
 from ...exceptions import NotFound
-from ...models import AuditEntry, Downtime, Endpoint, EndpointState, Event, Job
+from ...models import AuditEntry, Delivery, Downtime, Endpoint, EndpointState, Event, Job
 from ...pipeline.deliveries.requeue import QueueItem
 from ...tenancy import load_retention
 from ..access.actor import Actor
 from ..access.audit import locked_endpoint
 from ..deliveries.eligible import EligibleEvents, has_payload
 from ..deliveries.missed import RECOVERABLE_STATES, TimeRange, filter_missed, get_delivery_pk
+from ..deliveries.missed_counts import MIN_RETRY_DELAY
+from ..deliveries.period_keys import EventKeys
 from ..deliveries.periods import Period
 from ..endpoints.fields import ErrorCollector
 from ..endpoints.lifecycle import enable_locked, has_partner_changed
@@ -35,13 +42,13 @@ from . import job as jobs
 from .installation import check_period, require_all_customers
 from .job import BatchResult, JobBatch
 from .queue_batch import lock_orderings, queue_batch
-from .recover import MAX_FAN_OUT_DURATION, MIN_RETRY_DELAY, find_missed_batch
+from .recover import MAX_FAN_OUT_DURATION, find_missed_batch
 from .rows import save_params
 
 FAILING: Final = EndpointState.DisabledReason.FAILING.value
 # The endpoints of a batch stay locked until it commits.
 ENABLE_BATCH_SIZE: Final = 20
-COUNT_CHUNK_SIZE: Final = 500
+ENDPOINT_CHUNK_SIZE: Final = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +72,12 @@ class Recovery:
     left_out: int = 0
 
 
-def preview_recovery(actor: Actor, *, since: datetime, enable: bool, emitted: bool = False) -> Recovery:
-    """Count what `start_recovery()` would do, with a few queries for each endpoint.
+def preview_recovery(
+    actor: Actor, *, since: datetime, enable: bool, emitted: bool = False, max_seconds: float = math.inf
+) -> Recovery:
+    """Count what `start_recovery()` would do, with a few queries for each affected endpoint.
+
+    After `max_seconds`, it stops counting events, and returns the counts that depend on them as `LowerBound`.
 
     Raises:
         InvalidRequest: An argument is invalid.
@@ -81,34 +92,62 @@ def preview_recovery(actor: Actor, *, since: datetime, enable: bool, emitted: bo
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     retention = load_retention(alias)
-    candidates = _select_unpaused().filter(Q(state__enabled=True) | _build_failed_filter(since))
+    deadline = time.monotonic() + max_seconds
     is_backdated = Q(recorded_at__gte=since) & ~Period(since=since, due_by=now).build_event_filter()
-    # No index has `recorded_at`, so this key keeps each endpoint's query from reading its whole history.
-    first_key = _find_first_key(alias, _build_period_filter(since, emitted) if emitted else is_backdated)
-    is_recent = Q(pk__in=()) if first_key is None else Q(pk__gte=first_key)
+    # No index has `recorded_at`, so this filter keeps each endpoint's query from reading its whole history.
+    is_recent = EventKeys(alias, _build_period(since, emitted=True)).build_filter()
     backdated = Event.objects.using(alias).filter(is_recent, is_backdated)
     backdated_tenants = set() if emitted else set(backdated.values_list("tenant_id", flat=True).distinct())
+    is_in_period = is_recent if emitted else EventKeys(alias, _build_period(since, emitted)).build_filter()
+    affected = _find_affected(alias, since, is_in_period | is_recent)
+    candidates = _select_unpaused().filter(Q(state__enabled=True) | _build_failed_filter(since))
     delivery_count = endpoint_count = enabled_count = left_out = 0
-    after = 0
-    while endpoints := list(candidates.filter(pk__gt=after)[:COUNT_CHUNK_SIZE]):
-        after = endpoints[-1].pk
-        for endpoint in endpoints:
-            if not endpoint.state.enabled:
-                if not (enable and _may_enable(alias, endpoint, now)):
-                    continue
-                enabled_count += 1
-            eligible = EligibleEvents(alias, endpoint, now, retention=retention)
-            owed = _select_owed(eligible, endpoint, since, emitted)
-            if emitted:
-                owed = owed.filter(is_recent)
-            elif backdated_tenants and (not endpoint.tenant_id or endpoint.tenant_id in backdated_tenants):
-                others = _select_owed(eligible, endpoint, since, emitted=True).filter(is_recent, is_backdated)
-                left_out += eligible.exclude_filtered(others).count()
-            count = eligible.exclude_filtered(owed).count()
-            delivery_count += count
-            endpoint_count += count > 0
+    is_complete = True
+    for endpoint in _load_endpoints(candidates, sorted(affected)):
+        if not endpoint.state.enabled:
+            if not (enable and _may_enable(alias, endpoint, now)):
+                continue
+            enabled_count += 1
+        is_complete = is_complete and time.monotonic() < deadline
+        if not is_complete:
+            continue
+        eligible = EligibleEvents(alias, endpoint, now, retention=retention)
+        owed = _select_owed(eligible, endpoint, since, emitted)
+        if emitted or endpoint.scope == "platform":  # Other queries use the index of a tenant or partner.
+            owed = owed.filter(is_in_period)
+        if backdated_tenants and (not endpoint.tenant_id or endpoint.tenant_id in backdated_tenants):
+            others = _select_owed(eligible, endpoint, since, emitted=True).filter(is_recent, is_backdated)
+            left_out += eligible.exclude_filtered(others).count()
+        count = eligible.exclude_filtered(owed).count()
+        delivery_count += count
+        endpoint_count += count > 0
+    if not is_complete:
+        delivery_count = LowerBound(delivery_count)
+        endpoint_count = LowerBound(endpoint_count)
+        left_out = LowerBound(left_out) if backdated_tenants else 0
     still_disabled = _count_failed(since) - enabled_count
     return Recovery(delivery_count, endpoint_count, enabled_count, still_disabled, left_out=left_out)
+
+
+def _load_endpoints(rows: QuerySet[Endpoint], ids: Sequence[int]) -> Iterator[Endpoint]:
+    for start in range(0, len(ids), ENDPOINT_CHUNK_SIZE):
+        yield from rows.filter(pk__in=ids[start : start + ENDPOINT_CHUNK_SIZE])
+
+
+def _find_affected(alias: str, since: datetime, is_in_period: Q) -> set[int]:
+    """Return the IDs of all endpoints that may be owed an event of the period. See `_select_owed()`."""
+    events = Event.objects.using(alias).filter(is_in_period)
+    deliveries = Delivery.objects.using(alias).filter(event__in=events)
+    # Each of these conditions has a partial index.
+    failed = deliveries.filter(state__in=RECOVERABLE_STATES, first_delivered_at=None)
+    retrying = deliveries.filter(state=PENDING).exclude(last_error="")
+    were_disabled = Downtime.objects.using(alias).filter(until__gte=since)
+    disabled = EndpointState.objects.using(alias).filter(enabled=False)
+    return {
+        endpoint_id
+        for rows in (failed, retrying, were_disabled, disabled)
+        for endpoint_id in rows.order_by().values_list("endpoint_id", flat=True).distinct()
+    }
 
 
 def start_recovery(actor: Actor, *, since: datetime, enable: bool, total: int, emitted: bool = False) -> Job:
@@ -126,7 +165,7 @@ def start_recovery(actor: Actor, *, since: datetime, enable: bool, total: int, e
         actor,
         Job.Kind.RECOVER_ALL,
         endpoint=None,
-        total=total,
+        total=int(total),
         params={**selection, "position": asdict(_Position(is_enabling=enable))},
         action="installation.recovery_begun",
         details=selection,
@@ -230,10 +269,15 @@ class _Position:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _RecoveryBatch(JobBatch):
-    """The events of `endpoint`, or else the endpoints to enable. `cursor` counts the batches."""
+    """The events of `endpoint`, or else the endpoints to enable. `cursor` counts the batches.
+
+    `upcoming` has the IDs of the next affected endpoints. It is stored outside the position, because a worker
+    of version 0.9.0 would reject a position with another field.
+    """
 
     position: _Position
     endpoint: Endpoint | None = None
+    upcoming: Sequence[int] = ()
 
 
 class RecoverAllSteps:
@@ -244,30 +288,37 @@ class RecoverAllSteps:
         since = _read_since(job)
         emitted = "emitted_since" in job.params
         position = _Position(**job.params["position"])
-        following = _select_unpaused().filter(pk__gt=position.after_endpoint)
         cursor = job.cursor + 1
         if position.is_enabling:
+            following = _select_unpaused().filter(pk__gt=position.after_endpoint)
             failed = list(following.filter(_build_failed_filter(since))[:ENABLE_BATCH_SIZE])
             position = replace(
                 position, is_enabling=bool(failed), after_endpoint=failed[-1].pk if failed else 0
             )
             return _RecoveryBatch(failed, cursor, is_last=False, position=position)
-        first, last = position.event_range or _find_event_range(alias, since, emitted)
+        period = _build_period(since, emitted)
+        first, last = position.event_range or _find_event_range(alias, period)
         position = replace(position, event_range=(first, last))
-        endpoint = following.filter(state__enabled=True).first()
+        endpoint, upcoming = _find_next_endpoint(alias, job, period, position.after_endpoint)
         if endpoint is None:
             position = replace(position, still_disabled=_count_failed(since))
             return _RecoveryBatch((), cursor, is_last=True, position=position)
         eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias))
         owed = _select_owed(eligible, endpoint, since, emitted)
         after = position.unfinished[1] if position.unfinished[0] == endpoint.pk else first
-        events = find_missed_batch(eligible, endpoint, owed, after=after, last=last)
+        events = find_missed_batch(eligible, endpoint, owed, period, after=after, last=last)
         if events.is_last:
             position = replace(position, after_endpoint=endpoint.pk)
         else:
             position = replace(position, unfinished=(endpoint.pk, events.cursor))
         return _RecoveryBatch(
-            events.rows, cursor, is_last=False, skipped=events.skipped, position=position, endpoint=endpoint
+            events.rows,
+            cursor,
+            is_last=False,
+            skipped=events.skipped,
+            position=position,
+            endpoint=endpoint,
+            upcoming=upcoming,
         )
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
@@ -291,7 +342,7 @@ class RecoverAllSteps:
             result.skipped += len(items) - result.done
             if result.done > 0 and position.last_queued != endpoint_id:
                 position = replace(position, last_queued=endpoint_id, endpoints=position.endpoints + 1)
-        save_params(tx, job.pk, {**job.params, "position": asdict(position)})
+        save_params(tx, job.pk, {**job.params, "position": asdict(position), "upcoming": batch.upcoming})
         return result
 
 
@@ -299,20 +350,30 @@ def _read_since(job: Job) -> datetime:
     return datetime.fromisoformat(job.params.get("emitted_since") or job.params["since"])
 
 
-def _build_period_filter(since: datetime, emitted: bool) -> Q:
-    column = "recorded_at" if emitted else "occurred_at"
-    return Period(since=since, due_by=None, event_column=column).build_event_filter()
+def _build_period(since: datetime, emitted: bool) -> Period:
+    return Period(since=since, due_by=None, event_column="recorded_at" if emitted else "occurred_at")
 
 
-def _find_first_key(alias: str, condition: Q) -> int | None:
-    return Event.objects.using(alias).filter(condition).values_list("pk", flat=True).first()
-
-
-def _find_event_range(alias: str, since: datetime, emitted: bool) -> tuple[int, int]:
+def _find_event_range(alias: str, period: Period) -> tuple[int, int]:
     """Wait for the fan-outs that may have skipped an endpoint, and return the range of keys to scan."""
     last = wait_for_fan_outs(alias)
-    first_key = _find_first_key(alias, _build_period_filter(since, emitted))
+    first_key = EventKeys(alias, period).find_next(0)
     return last if first_key is None else first_key - 1, last
+
+
+def _find_next_endpoint(
+    alias: str, job: Job, period: Period, after: int
+) -> tuple[Endpoint | None, list[int]]:
+    """Return the next enabled endpoint that may be owed events, and the IDs to visit from that one on."""
+    upcoming = [key for key in job.params.get("upcoming", ()) if key > after]
+    enabled = _select_unpaused().filter(state__enabled=True)
+    endpoint = enabled.filter(pk__in=upcoming).first()
+    if endpoint is None:
+        is_in_period = EventKeys(alias, period).build_filter()
+        affected = sorted(key for key in _find_affected(alias, _read_since(job), is_in_period) if key > after)
+        endpoint = next(_load_endpoints(enabled, affected), None)
+        upcoming = [key for key in affected if endpoint and key >= endpoint.pk][:ENDPOINT_CHUNK_SIZE]
+    return endpoint, upcoming
 
 
 def _enable(job: Job, endpoint: Endpoint, now: datetime) -> bool:

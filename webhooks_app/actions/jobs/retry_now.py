@@ -11,7 +11,8 @@ from django.db.models import Max
 from ... import conf
 from ...core.states import FINAL_STATES, PENDING
 from ...db import transactions
-from ...db.key_ranges import scan_key_ranges
+from ...db.key_ranges import find_next_key, scan_key_ranges
+from ...db.time_keys import find_key_bounds
 from ...db.transactions import Tx, open_cursor
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
 from ...models.delivery import QUEUED_PRIORITIES
@@ -104,8 +105,22 @@ class RetryNowSteps:
             part = rows.filter(event_id__gt=low, event_id__lte=high)
             return list(part.values_list("event_id", "id", named=True)[:limit])
 
+        def find_next(after: int) -> int | None:
+            deliveries = Delivery.objects.using(alias)
+            if after:
+                return find_next_key(deliveries, after, "event_id")
+            bounds = find_key_bounds(
+                deliveries.filter(endpoint_id=job.endpoint_id, state=PENDING), "event_id"
+            )
+            return bounds and bounds[0]
+
         found = scan_key_ranges(
-            read, lambda row: row.event_id, after=job.cursor, last=last_event_pk, limit=BATCH_SIZE
+            read,
+            lambda row: row.event_id,
+            after=job.cursor,
+            last=last_event_pk,
+            limit=BATCH_SIZE,
+            find_next=find_next,
         )
         return JobBatch([row.id for row in found.rows], found.cursor, found.cursor >= last_event_pk)
 

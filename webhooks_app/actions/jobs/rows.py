@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.db.models import BigIntegerField, Case, F, When
+
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Job
@@ -43,10 +45,14 @@ def save_progress(
     tx: Tx, locked_job: LockedJob, *, cursor: int, done: int, skipped: int, delay: timedelta = timedelta()
 ) -> None:
     """Save the job's progress and release its claim. Any worker can claim it again after `delay`."""
+    done += locked_job.done
+    skipped += locked_job.skipped
     Job.objects.using(tx.alias).filter(pk=locked_job.id).update(
         cursor=cursor,
-        done=locked_job.done + done,
-        skipped=locked_job.skipped + skipped,
+        done=done,
+        skipped=skipped,
+        # A total can be a lower bound, or None.
+        total=Case(When(total__lt=done, then=done), default=F("total"), output_field=BigIntegerField()),
         claimed_until=locked_job.now + delay,
         progress_at=locked_job.now,
     )

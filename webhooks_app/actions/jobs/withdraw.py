@@ -27,15 +27,23 @@ from ...core.matching.subscriptions import (
 from ...core.validation import InvalidValue
 from ...db.key_ranges import scan_key_ranges
 from ...db.outbox import skip_if_unavailable
+from ...db.time_keys import find_key_bounds
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Event, Job, OutboxEntry
 from ...pipeline.delays.withdrawal import withdraw_entries, withdraw_events
 from ..access import audit
 from ..access.actor import EVENTS_WRITE, MAX_ID_LENGTH, Actor
+from ..deliveries.period_keys import build_occurred_or_emitted_filter, select_entries
 from ..deliveries.periods import Period
 from ..endpoints.fields import ErrorCollector, clean_text
-from ..retention.erase_outbox import MAX_ERROR_LENGTH, UNREACHABLE, OutboxUnreachable, run_on_outbox
+from ..retention.erase_outbox import (
+    MAX_ERROR_LENGTH,
+    UNREACHABLE,
+    OutboxUnreachable,
+    find_next_entry,
+    run_on_outbox,
+)
 from . import job as jobs
 from .broadcast import cancel_broadcasts, find_broadcast_times, find_unfinished_broadcasts
 from .installation import check_period, require_all_customers
@@ -86,21 +94,27 @@ class Selection:
             "as_of": self.as_of and self.as_of.isoformat(),
         }
 
-    def build_filter(self, emitted_column: str = "recorded_at") -> Q:
-        """Return a filter for outbox entries or events."""
+    @property
+    def period(self) -> Period:
+        """The period, without the delayed events that became due in it."""
+        return Period(since=self.since, until=self.until, due_by=None)
+
+    def build_type_filter(self) -> Q:
+        """Return a filter for the outbox entries or events of the types and the tenant, in any period."""
         condition = Q(type__in=self.types)
         for pattern in self.types:
             if pattern.endswith(WILDCARDS):
                 # On SQLite, `startswith` would ignore case.
                 condition |= Q(Exact(Left("type", len(pattern) - 1), Value(pattern[:-1])))
-        if self.tenant_id is not None:
-            condition &= Q(tenant_id=self.tenant_id)
+        return condition if self.tenant_id is None else condition & Q(tenant_id=self.tenant_id)
+
+    def build_filter(self, emitted_column: str = "recorded_at") -> Q:
+        """Return a filter for outbox entries or events."""
         emitted_before = partial(_build_emitted_before_filter, emitted_column)
-        condition &= emitted_before(self.as_of)
+        condition = self.build_type_filter() & emitted_before(self.as_of)
         if self.emitted:
             return condition & ~emitted_before(self.since) & emitted_before(self.until)
-        period = Period(since=self.since, until=self.until, due_by=None)
-        return condition & period.build_range_filter("occurred_at")
+        return condition & self.period.build_range_filter("occurred_at")
 
     def has_broadcast(self, params: Mapping[str, Any]) -> bool:
         """Return whether a broadcast with these job parameters emits events of the types and the period."""
@@ -260,9 +274,9 @@ def _plan_scan(selection: Selection, broadcast_count: int) -> tuple[_Scan, set[s
     outboxes = []
     unreachable: list[str] = []
     for outbox_alias in conf.current().OUTBOX_DATABASES:
-        # The query can read the whole outbox, which may take longer than a pipeline transaction is allowed.
+        # A long period may take longer to read than a pipeline transaction is allowed.
         with skip_if_unavailable(outbox_alias):
-            entries = OutboxEntry.objects.using(outbox_alias)
+            entries = select_entries(outbox_alias, selection.period, selection.build_type_filter())
             if not selection.emitted:
                 left_out += entries.filter(is_left_out).count()
             by_type = entries.filter(is_selected).values_list("type")
@@ -287,7 +301,10 @@ def _count_delivered(alias: str, selection: Selection) -> tuple[int, list[tuple[
     original = Event.objects.filter(pk=OuterRef("replay_of")).values("recorded_at")
     emitted_at = Case(When(replay_of=None, then="recorded_at"), default=Subquery(original))
     events = Event.objects.using(alias).alias(emitted=emitted_at).filter(selection.build_filter("emitted"))
-    received = events.filter(deliveries__first_delivered_at__isnull=False)
+    in_period = build_occurred_or_emitted_filter(alias, selection.period)
+    if selection.emitted and (bounds := find_key_bounds(events.filter(in_period))):
+        in_period |= Q(replay_of__range=bounds)
+    received = events.filter(in_period, deliveries__first_delivered_at__isnull=False)
     event_count = Count(Coalesce("replay_of", "pk"), distinct=True)
     tenant = "deliveries__endpoint__tenant_id"
     by_tenant = received.values_list(tenant).annotate(count=event_count).order_by("-count", tenant)
@@ -337,7 +354,14 @@ class WithdrawSteps:
             return run_on_outbox(outbox_alias, lambda _: [_Entry(*row) for row in rows])
 
         try:
-            found = scan_key_ranges(read, lambda entry: entry.pk, after=after, last=last, limit=BATCH_SIZE)
+            found = scan_key_ranges(
+                read,
+                lambda entry: entry.pk,
+                after=after,
+                last=last,
+                limit=BATCH_SIZE,
+                find_next=partial(find_next_entry, outbox_alias),
+            )
         except OutboxUnreachable:
             return make_batch((), scan=scan.skip_outbox(outbox_alias))
         entries = _limit_batch(alias, found.rows)

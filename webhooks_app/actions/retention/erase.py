@@ -4,9 +4,10 @@ An erasure's criteria are the values of `tenant_id`, `identity_id`, `subject` an
 have.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import NamedTuple
 
 from django.db.models import Count, Exists, OuterRef, Q, QuerySet
@@ -14,8 +15,9 @@ from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 from ... import conf
 from ...core.matching.channels import clean_channel
 from ...core.validation import InvalidValue
-from ...db.key_ranges import scan_key_ranges
-from ...db.transactions import Tx
+from ...db.key_ranges import find_next_key, scan_key_ranges
+from ...db.keyset import build_range_filter, limit_scan
+from ...db.transactions import StatementTimeout, Tx, statement_timeout
 from ...models import Delivery, Event, IdempotencyRecord, Job, RefusedRecord
 from ...models.access import STORED_PREVIEW
 from ...models.search_key import match_exactly
@@ -47,6 +49,7 @@ DELIVERY_BATCH_SIZE = 5_000
 INBOUND_BATCH_SIZE = 1_000
 # How often the job checks whether in-flight requests have finished.
 POLL_INTERVAL_SECONDS = 1.0
+COUNT_TIMEOUT_SECONDS = 10.0
 
 
 def erase(
@@ -67,7 +70,7 @@ def erase(
     `cancelled` and the `last_error` `event_erased`.
 
     Events that are recorded or committed after the job is created are not covered. The job finishes when no
-    request with an erased payload is in flight.
+    request with an erased payload is in flight. Until then, its `total` is None if counting took too long.
 
     If an outbox database is unreachable, the job erases everything else and then fails with
     `outbox_unreachable`. Events keep their references to the entries in that outbox, so that a later erasure
@@ -77,10 +80,14 @@ def erase(
         InvalidRequest: No criterion is set, or a value is invalid.
         PermissionDenied: The actor is not an operator.
     """
-    total = count_erasable(
+    criteria = _check_request(
         actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel
     )
-    criteria = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel)
+    try:
+        with statement_timeout(conf.current().DATABASE, COUNT_TIMEOUT_SECONDS):
+            total = _count_matches(criteria)
+    except StatementTimeout:  # The number only shows the job's progress.
+        total = None
     if channel is not None and len(criteria) == 1:  # A broadcast has no tenant, identity or subject.
         discard_broadcasts(channel)
     # Stored filter previews quote payloads, and are no longer read.
@@ -100,23 +107,28 @@ def erase(
 
 def count_erasable(actor: Actor, **arguments: str | None) -> int:
     """Count the matching events that have a payload. The arguments and exceptions are those of `erase`."""
+    return _count_matches(_check_request(actor, **arguments))
+
+
+def _check_request(actor: Actor, **arguments: str | None) -> dict[str, str]:
+    """Return the criteria that are set, or raise the exceptions of `erase`."""
     require_operator(actor)
-    criteria = _drop_unset(**arguments)
+    criteria = {name: value for name, value in arguments.items() if value is not None}
     errors = ErrorCollector()
     for name in criteria:
         errors.check(_validate_criterion, name, criteria[name])
     if not criteria:
         errors.add("tenant_id", "give at least one of tenant_id, identity_id, subject and channel")
     errors.raise_if_any()
+    return criteria
+
+
+def _count_matches(criteria: Mapping[str, str]) -> int:
     alias = conf.current().DATABASE
     fanned_out_count = Event.objects.filter(has_payload(), match_criteria(criteria, match_exactly)).count()
     return (
         fanned_out_count + count_awaiting_fan_out(criteria) + filter_inbound_events(alias, criteria).count()
     )
-
-
-def _drop_unset(**criteria: str | None) -> dict[str, str]:
-    return {name: value for name, value in criteria.items() if value is not None}
 
 
 def _validate_criterion(name: str, value: object) -> None:
@@ -128,6 +140,7 @@ def _validate_criterion(name: str, value: object) -> None:
 class _EventRow(NamedTuple):
     pk: int
     public_id: str
+    occurred_at: datetime
     outbox_alias: str | None
     outbox_id: int | None
 
@@ -145,7 +158,7 @@ class _EraseBatch(JobBatch):
 
 
 class EraseSteps:
-    """Erases outbox entries, then events in primary key order, and then waits for in-flight requests.
+    """Erases outbox entries, then events, and then waits for in-flight requests.
 
     The outboxes are erased first, so that no more matching events are fanned out. Each step is safe to repeat
     after a crash.
@@ -168,21 +181,10 @@ class EraseSteps:
             )
         if progress.last_event_pk is None:
             progress.last_event_pk = wait_for_fan_outs(alias)
-        rows = _select_events(alias, progress)
-
-        def read(low: int, high: int, limit: int) -> list[_EventRow]:
-            found = rows.filter(pk__gt=low, pk__lte=high).order_by("pk")
-            return [_EventRow(*row) for row in found.values_list(*_EventRow._fields)[:limit]]
-
-        found = scan_key_ranges(
-            read,
-            lambda event: event.pk,
-            after=job.cursor,
-            last=progress.last_event_pk,
-            limit=EVENT_BATCH_SIZE,
-        )
-        events = _limit_batch(alias, found.rows)
-        cursor = events[-1].pk if len(events) < len(found.rows) else found.cursor
+        if "tenant_id" in progress.criteria and job.cursor < progress.last_event_pk:
+            events, cursor = _find_tenant_events(alias, progress, job.cursor, progress.last_event_pk)
+        else:
+            events, cursor = _find_events(alias, progress, job.cursor, progress.last_event_pk)
         events_to_erase = _delete_outbox_entries(events, progress)
         return _EraseBatch(
             events_to_erase,
@@ -228,6 +230,47 @@ def _erase_rejected_records(alias: str, progress: ErasureProgress) -> None:
     if tenant_id := progress.criteria.get("tenant_id"):
         rows = rows.filter(Q(subscription__tenant_id=tenant_id) | Q(subscription__tenant_id=None))
     rows.update(body=b"")
+
+
+def _find_events(
+    alias: str, progress: ErasureProgress, after: int, last: int
+) -> tuple[Sequence[_EventRow], int]:
+    """Return the next events by primary key, and the job's cursor after them."""
+    rows = _select_events(alias, progress)
+
+    def read(low: int, high: int, limit: int) -> list[_EventRow]:
+        return _read_events(rows.filter(pk__gt=low, pk__lte=high).order_by("pk")[:limit])
+
+    find_next = partial(find_next_key, Event.objects.using(alias))
+    found = scan_key_ranges(
+        read, lambda event: event.pk, after=after, last=last, limit=EVENT_BATCH_SIZE, find_next=find_next
+    )
+    events = _limit_batch(alias, found.rows)
+    return events, events[-1].pk if len(events) < len(found.rows) else found.cursor
+
+
+def _find_tenant_events(
+    alias: str, progress: ErasureProgress, after: int, last: int
+) -> tuple[Sequence[_EventRow], int]:
+    """Return the next events in the index of a tenant, newest first, and the job's cursor after them.
+
+    The position is kept in `progress`. The cursor changes only at the end, because a worker of version 0.9.0
+    would skip all events with lower keys.
+    """
+    keys = ("occurred_at", "pk")
+    of_tenant = Event.objects.using(alias).filter(tenant_id=progress.criteria["tenant_id"])
+    _, lowest = limit_scan(of_tenant, *keys)(progress.event_key, EVENT_BATCH_SIZE)
+    rows = _select_events(alias, progress).filter(
+        build_range_filter(keys, progress.event_key, lowest), pk__gt=after, pk__lte=last
+    )
+    found = _read_events(rows.order_by("-occurred_at", "-pk")[: EVENT_BATCH_SIZE + 1])
+    events = _limit_batch(alias, found[:EVENT_BATCH_SIZE])
+    progress.event_key = (events[-1].occurred_at, events[-1].pk) if len(events) < len(found) else lowest
+    return events, last if progress.event_key is None else after
+
+
+def _read_events(rows: QuerySet[Event]) -> list[_EventRow]:
+    return [_EventRow(*row) for row in rows.values_list(*_EventRow._fields)]
 
 
 def _select_events(alias: str, progress: ErasureProgress) -> QuerySet[Event]:

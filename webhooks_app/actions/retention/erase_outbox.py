@@ -12,14 +12,15 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from django.db import DatabaseError, InterfaceError, transaction
-from django.db.models import Max, Q
+from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db.models import F, Max, Q
 from django.utils.connection import ConnectionDoesNotExist
 
 from ... import conf
 from ...db import transactions
 from ...db.channels import has_any_channel
-from ...db.key_ranges import scan_key_ranges
+from ...db.key_ranges import ScanResult, find_next_key, scan_key_ranges
+from ...db.keyset import MAX_SCANNED_ROWS, InArray, Key
 from ...db.locks import acquire_lock, get_fan_out_lock_name
 from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, run_transaction
@@ -56,6 +57,7 @@ class ErasureProgress:
             reached, and the outbox's highest key (None until it is queried).
         unreachable: Maps the alias of each unreachable outbox to the name of the exception.
         last_event_pk: The primary key of the last event to scan. None until the outboxes are finished.
+        event_key: The `occurred_at` and primary key that the scan of a tenant's events has reached.
         in_flight_ids: The IDs of deliveries that were in flight.
     """
 
@@ -64,6 +66,7 @@ class ErasureProgress:
     outboxes: dict[str, tuple[int, int | None]]
     unreachable: dict[str, str]
     last_event_pk: int | None
+    event_key: Key | None
     in_flight_ids: list[int]
 
     @classmethod
@@ -81,6 +84,7 @@ class ErasureProgress:
             },
             unreachable=dict(params.get("unreachable", {})),
             last_event_pk=params.get("last"),
+            event_key=params.get("event_key"),
             in_flight_ids=list(params.get("busy", [])),
         )
 
@@ -92,6 +96,7 @@ class ErasureProgress:
             "outboxes": self.outboxes,
             "unreachable": self.unreachable,
             "last": self.last_event_pk,
+            "event_key": self.event_key and [str(self.event_key[0]), self.event_key[1]],
             "busy": self.in_flight_ids,
         }
 
@@ -162,20 +167,57 @@ def read_matching_entries(
         between: `(low, high)`, to read only the entries with `low < pk <= high`.
     """
     low, high = between
+    return _read_entries(tx, criteria, before, Q(pk__gt=low, pk__lte=high), limit=limit)
+
+
+def _read_entries(
+    tx: Tx, criteria: Mapping[str, str], before: datetime, keys: Q, *, limit: int
+) -> list[MatchingEntry]:
     entries = OutboxEntry.objects.using(tx.alias).filter(
-        match_criteria(criteria), pk__gt=low, pk__lte=high, recorded_at__lte=before
+        match_criteria(criteria), keys, recorded_at__lte=before
     )
     rows = entries.order_by("pk").values_list("pk", "event_id", "dispatched_at")[:limit]
     return [MatchingEntry(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
 
 
+# Each state of an entry has a partial index. One statement reads all three, because an entry can change its
+# state at any time. The range and the order keep the planner from following the primary key instead.
+_TENANT_ENTRIES_SQL: Final = """SELECT id FROM (SELECT id FROM webhooks_app_outboxentry WHERE {state}
+AND (tenant_id, id) > (%(tenant)s, %(after)s) AND tenant_id <= %(tenant)s
+ORDER BY tenant_id, id LIMIT %(count)s) AS part"""
+_ENTRY_STATES_SQL: Final = (
+    "dispatched_at IS NULL AND set_aside_at IS NULL",
+    "set_aside_at IS NOT NULL",
+    "dispatched_at IS NOT NULL AND tenant_id IS NOT NULL",
+)
+_TENANT_KEYS_SQL: Final = (
+    " UNION ".join(_TENANT_ENTRIES_SQL.format(state=state) for state in _ENTRY_STATES_SQL)
+    + " ORDER BY id LIMIT %(count)s"
+)
+
+
+def _scan_tenant_entries(
+    tx: Tx, progress: ErasureProgress, after: int, last: int
+) -> ScanResult[MatchingEntry]:
+    """Return the matches among the tenant's next entries."""
+    params = {"tenant": progress.criteria["tenant_id"], "after": after, "count": MAX_SCANNED_ROWS}
+    keys = [key for (key,) in tx.query(_TENANT_KEYS_SQL, params) if key <= last]
+    found = _read_entries(tx, progress.criteria, progress.before, Q(InArray(F("pk"), keys)), limit=BATCH_SIZE)
+    if len(found) == BATCH_SIZE:
+        return ScanResult(found, found[-1].id)
+    return ScanResult(found, keys[-1] if len(keys) == MAX_SCANNED_ROWS else last)
+
+
+def find_next_entry(outbox_alias: str, after: int) -> int | None:
+    """Return the first primary key after `after` in an outbox. Raise OutboxUnreachable on failure."""
+    return run_on_outbox(outbox_alias, lambda tx: find_next_key(OutboxEntry.objects.using(tx.alias), after))
+
+
 def count_matching_entries(tx: Tx, criteria: Mapping[str, str]) -> int:
     """Count the matching entries that are waiting for fan-out."""
-    return (
-        OutboxEntry.objects.using(tx.alias)
-        .filter(match_criteria(criteria), dispatched_at__isnull=True)
-        .count()
-    )
+    entries = OutboxEntry.objects.using(tx.alias).filter(match_criteria(criteria), dispatched_at=None)
+    # Pending and quarantined entries have separate indexes.
+    return sum(entries.filter(set_aside_at__isnull=is_null).count() for is_null in (True, False))
 
 
 def read_max_pk(tx: Tx) -> int:
@@ -222,6 +264,10 @@ def erase_from_outboxes(progress: ErasureProgress) -> int:
     return awaiting_fan_out_count
 
 
+def _has_partial_indexes(tx: Tx) -> bool:
+    return connections[tx.alias].features.supports_partial_indexes
+
+
 def _erase_outbox_batch(progress: ErasureProgress, outbox_alias: str) -> int:
     after, last = progress.outboxes[outbox_alias]
     if last is None:
@@ -235,7 +281,14 @@ def _erase_outbox_batch(progress: ErasureProgress, outbox_alias: str) -> int:
 
         return run_on_outbox(outbox_alias, query)
 
-    found = scan_key_ranges(read, lambda entry: entry.id, after=after, last=last, limit=BATCH_SIZE)
+    # MySQL has no partial indexes, so `emit()` would have to write to an index of all entries by tenant.
+    if "tenant_id" in progress.criteria and run_on_outbox(outbox_alias, _has_partial_indexes):
+        found = run_on_outbox(outbox_alias, lambda tx: _scan_tenant_entries(tx, progress, after, last))
+    else:
+        find_next = partial(find_next_entry, outbox_alias)
+        found = scan_key_ranges(
+            read, lambda entry: entry.id, after=after, last=last, limit=BATCH_SIZE, find_next=find_next
+        )
     delete_from_outbox(outbox_alias, [(entry.id, entry.event_id) for entry in found.rows])
     if found.cursor >= last:
         del progress.outboxes[outbox_alias]

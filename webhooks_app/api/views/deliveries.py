@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 from uuid import UUID
 
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.http import HttpResponseBase
 from drf_spectacular.utils import extend_schema
 from rest_framework.decorators import action
@@ -40,8 +40,8 @@ from ...actions.jobs.bulk_retry import bulk_retry
 from ...actions.jobs.job import cancel_job
 from ...actions.jobs.recover import recover
 from ...core.states import UNDELIVERED_STATES
-from ...db.keyset import Key, limit_scan_per_owner
-from ...models import Attempt, Event, Job
+from ...db.keyset import Key, ScanLimiter, find_previous_key, limit_scan_per_owner, skip_other_periods
+from ...models import Attempt, Endpoint, Event, Job
 from ...pages.exports import select_attempts, stream_export
 from ..account_prefix import check_tenants
 from ..schema import Operation
@@ -204,19 +204,8 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def attempts(self, request: Request, id: str) -> Response:
         """List a webhook's attempts."""
         endpoint, filters = get_endpoint(self.actor, id), self.filters
-        self.paginator.scan_limiter = limit_scan_per_owner(
-            Attempt,
-            {"endpoint_id": [endpoint.pk]},
-            "id",
-            is_filtered=bool(filters),
-            since=_get_min_attempt_id(filters["created_at__gte"], -_ATTEMPT_ID_MARGIN)
-            if "created_at__gte" in filters
-            else None,
-            until=_get_min_attempt_id(filters["created_at__lt"], _ATTEMPT_ID_MARGIN)
-            if "created_at__lt" in filters
-            else None,
-        )
-        rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
+        self.paginator.scan_limiter = _limit_attempt_scan(endpoint, filters)
+        rows = _select_attempts(endpoint, filters)
         page = self.paginate_queryset(rows.select_related("delivery"))
         return self.respond_with_page(page, hide_responses_of=find_unreadable_responses(self.actor, page))
 
@@ -236,8 +225,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
         """
         endpoint, filters = get_endpoint(self.actor, id), self.filters
         file_format = filters.pop("format")
-        rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
-        return stream_export(self.actor, rows, file_format)
+        return stream_export(self.actor, _select_attempts(endpoint, filters), file_format)
 
     @Operation(
         "listMissedEvents",
@@ -399,6 +387,30 @@ def _limit_scan(view: ApiViewSet, selection: DeliverySelection, *columns: str) -
     view.paginator.warnings = selection.warnings
     if view.filters.keys() & {"q", "subject", "owner_id"}:
         view.paginator.should_skip_empty_pages = lambda last_key: not selection.is_quick_scan(last_key)
+
+
+def _limit_attempt_scan(endpoint: Endpoint, filters: Mapping[str, Any]) -> ScanLimiter:
+    limiter = limit_scan_per_owner(Attempt, {"endpoint_id": [endpoint.pk]}, "id", is_filtered=bool(filters))
+    times = {name: time for name, time in filters.items() if name.startswith("created_at")}
+
+    def find_previous(last: UUID | None) -> Any:
+        if last is None:  # If the endpoint has no older attempts, a search could read those of all others.
+            return _get_min_attempt_id(times["created_at__lt"], _ATTEMPT_ID_MARGIN)
+        return find_previous_key(_select_attempts(endpoint, times), last)
+
+    if not times:
+        return limiter
+    return skip_other_periods(limiter, find_previous, "pk", has_until="created_at__lt" in times)
+
+
+def _select_attempts(endpoint: Endpoint, filters: Mapping[str, Any]) -> QuerySet[Attempt]:
+    """Return the endpoint's matching attempts. A period also limits their IDs, which have an index."""
+    rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
+    if since := filters.get("created_at__gte"):
+        rows = rows.filter(pk__gte=_get_min_attempt_id(since, -_ATTEMPT_ID_MARGIN))
+    if until := filters.get("created_at__lt"):
+        rows = rows.filter(pk__lte=_get_min_attempt_id(until, _ATTEMPT_ID_MARGIN))
+    return rows
 
 
 def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:

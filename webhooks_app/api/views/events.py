@@ -17,10 +17,12 @@ from ...actions.deliveries.event_body import load_body
 from ...actions.deliveries.evidence import export_evidence
 from ...actions.deliveries.outbox_events import find_event
 from ...actions.deliveries.outcomes import STAFF_PERMISSIONS, list_outcomes
+from ...actions.deliveries.period_keys import EventKeys
+from ...actions.deliveries.periods import Period
 from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.events.envelope import max_input_bytes
 from ...core.json.numbers import loads_exact
-from ...db.keyset import Key, limit_scan
+from ...db.keyset import Key, ScanLimiter, limit_scan, skip_other_periods
 from ...event_types import list_active_types
 from ...event_types.translation import translate_event_types
 from ...models import Event
@@ -62,7 +64,7 @@ class EventViewSet(ApiViewSet):
         a short delay.
         """
         scanned_rows, columns = plan_event_scan(self.actor, self.filters)
-        self.paginator.scan_limiter = limit_scan(scanned_rows, *columns)
+        self.paginator.scan_limiter = _limit_event_scan(scanned_rows, columns, self.filters)
         filters = dict(self.filters)
         of_kind = match_owner_kind(filters.pop("owner_kind", None))
         # Exclude the copies that replays create.
@@ -258,6 +260,17 @@ class EventTypeViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """List event types."""
         return self.respond({"data": translate_event_types(list_active_types(), self.language)})
+
+
+def _limit_event_scan(
+    scanned_rows: QuerySet[Event], columns: tuple[str, ...], filters: Mapping[str, Any]
+) -> ScanLimiter:
+    limiter = limit_scan(scanned_rows, *columns)
+    period = Period(since=filters.get("occurred_at__gte"), until=filters.get("occurred_at__lt"), due_by=None)
+    if columns != ("pk",) or not (period.since or period.until):
+        return limiter
+    keys = EventKeys(scanned_rows.db, period, has_due_events=False)
+    return skip_other_periods(limiter, keys.find_previous, "pk", has_until=bool(period.until))
 
 
 def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Event], tuple[str, ...]]:

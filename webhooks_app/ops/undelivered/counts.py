@@ -9,8 +9,8 @@ from django.db.models import Case, F, Q, Value, When
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 
+from ...actions.deliveries.missed_counts import MIN_RETRY_DELAY
 from ...actions.deliveries.newest import DEAD_CONDITION_SQL
-from ...actions.jobs.recover import MIN_RETRY_DELAY
 from ...core.retries.decide import NEVER
 from ...core.states import FAILED_STATES, PENDING
 from ...db.dialect import get_dialect

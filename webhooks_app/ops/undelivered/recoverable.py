@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from ...actions.deliveries.eligible import EligibleEvents
-from ...actions.jobs.recover import MIN_RETRY_DELAY
+from ...actions.deliveries.missed_counts import MIN_RETRY_DELAY
 from ...core.states import PENDING
 from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint, Event

@@ -1,0 +1,113 @@
+"""A count that is cut short or times out does not prevent a job, and is shown as a lower bound."""
+
+from datetime import timedelta
+
+import pytest
+from django.db import OperationalError, connection
+from django.urls import reverse
+from django.utils import timezone
+
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
+from tests.support.actions.jobs import counts, finished, one_batch
+from webhooks_app import create_portal_link, remove_tenant, tenants
+from webhooks_app.actions.deliveries import missed_counts
+from webhooks_app.actions.jobs import recover as recovery
+from webhooks_app.actions.retention import erase as erasure
+from webhooks_app.admin import repairs
+from webhooks_app.models import Delivery, Endpoint, Job, OutboxEntry
+from webhooks_app.pipeline.emitting.quotas import ROW_BYTES
+
+pytestmark = pytest.mark.django_db
+
+
+def hang(*arguments):
+    connection.cursor().execute("SELECT pg_sleep(60)")
+
+
+def yesterday():
+    return timezone.now() - timedelta(days=1)
+
+
+@pytest.fixture
+def busy_endpoint(monkeypatch):
+    """An endpoint that has missed five events, of which a count finds only the one that failed."""
+    monkeypatch.setattr(missed_counts, "MAX_EXAMINED_EVENTS", 2)
+    endpoint = make_endpoint()
+    Endpoint.objects.update(created_at=yesterday() - timedelta(days=1))
+    for hours, state in zip(
+        range(9, 2, -1), ["exhausted", *[None] * 4, "delivered", "delivered"], strict=True
+    ):
+        event = make_event(age=timedelta(hours=hours))
+        if state:
+            make_delivery(endpoint, event, state=state)
+    return endpoint
+
+
+def test_pages_show_a_lower_bound_and_start_the_recovery(busy_endpoint, client, admin_client):
+    since = {"since": yesterday().isoformat()}
+    admin_url = reverse("admin:webhooks_app_endpoint_verb", args=[busy_endpoint.pk, "recover"])
+    assert "Selected deliveries: 1+." in admin_client.post(admin_url, since).text
+    client.post(create_portal_link("acme", permissions=["webhooks:read", "webhooks:replay"]).url)
+    url = reverse("webhooks_portal:recover", args=[busy_endpoint.public_id])
+    assert "Recover 1+" in client.get(url).text
+
+    progress = client.post(url, {**since, "expected": 1}, follow=True)
+
+    assert "1+" in progress.text
+    assert counts(finished(Job.objects.get())) == ("succeeded", 5, 5, 0)
+
+
+def test_total_rises_with_the_progress(busy_endpoint, monkeypatch):
+    monkeypatch.setattr(recovery, "BATCH_SIZE", 3)
+    job = recovery.recover(OPERATOR, busy_endpoint, since=yesterday())
+    assert job.total == 1
+    assert counts(one_batch(job)) == ("running", 3, 3, 0)
+
+
+@pytest.mark.parametrize(("quota_rows", "error", "queued"), [(4, "storage_quota_exceeded", 0), (5, "", 5)])
+def test_uncounted_events_are_charged(busy_endpoint, network, quota_rows, error, queued):
+    network(TENANT_STORAGE_BYTES=quota_rows * ROW_BYTES + 1)
+    job = finished(recovery.recover(tenant(), busy_endpoint, since=yesterday()))
+    assert (job.error, Delivery.objects.filter(state="pending").count()) == (error, queued)
+
+
+@pytest.mark.pg
+def test_recovery_starts_although_its_count_times_out(busy_endpoint, monkeypatch):
+    monkeypatch.setattr(missed_counts, "COUNT_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(missed_counts, "_count_missed", hang)
+    job = recovery.recover(OPERATOR, busy_endpoint, since=yesterday())
+    assert counts(finished(job)) == ("succeeded", 5, 5, 0)
+
+
+def test_recovery_of_everyone_starts_although_its_count_is_cut_short(admin_client, monkeypatch):
+    monkeypatch.setattr(repairs, "MAX_PREVIEW_SECONDS", 0)
+    make_delivery(make_endpoint(), state="exhausted")
+    url = reverse("admin:webhooks_app_job_recover_all")
+    page = admin_client.post(url, {"since": "2h"}).text
+    assert "0+ deliveries" in page
+    assert 'type="submit" class="default" value="Recover everyone"' in page
+
+    admin_client.post(url, {"since": "2h", "confirmed": "yes"})
+
+    assert counts(finished(Job.objects.get())) == ("succeeded", 1, 1, 0)
+
+
+@pytest.mark.pg
+def test_removal_erases_although_its_count_times_out(monkeypatch):
+    monkeypatch.setattr(erasure, "COUNT_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(erasure, "_count_matches", hang)
+    make_delivery(make_endpoint())
+    assert counts(finished(remove_tenant("acme").job)) == ("succeeded", 1, 1, 0)
+    assert not OutboxEntry.objects.filter(tenant_id="acme").exists()
+
+
+@pytest.mark.parametrize("error_class", [OperationalError, KeyboardInterrupt])
+def test_interrupted_removal_says_that_the_payloads_remain(monkeypatch, caplog, error_class):
+    def fail(*arguments, **options):
+        raise error_class
+
+    make_delivery(make_endpoint())
+    monkeypatch.setattr(tenants, "erase", fail)
+    with pytest.raises(error_class, match="payloads have not been erased"):
+        remove_tenant("acme")
+    assert "payloads have not been erased" in caplog.text

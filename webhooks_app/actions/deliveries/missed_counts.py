@@ -1,0 +1,94 @@
+"""Count the events that a recovery would queue, at a cost that does not grow with the endpoint's traffic."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any, Final
+
+from django.db.models import Count, Q, QuerySet
+
+from ... import conf
+from ...core.counts import LowerBound
+from ...db.time_keys import find_key_range
+from ...db.transactions import StatementTimeout, statement_timeout
+from ...models import Delivery, Endpoint, Event
+from .cancel import select_queued
+from .eligible import EligibleEvents, has_payload
+from .missed import RECOVERABLE_STATES, TimeRange, filter_missed
+
+# A recovery does not restart a pending delivery whose next retry is due within this time anyway.
+MIN_RETRY_DELAY: Final = timedelta(minutes=1)
+# A count examines this many of the newest events. Of the older ones, it finds up to as many with a failed
+# delivery, which have their own index.
+MAX_EXAMINED_EVENTS: Final = 25_000
+COUNT_TIMEOUT_SECONDS: Final = 5.0
+
+
+def select_missed(eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange) -> QuerySet[Event]:
+    """Return the events that a recovery would queue, apart from those that wait for a retry."""
+    events = eligible.select_unexpired().filter(has_payload())
+    return filter_missed(events, endpoint, time_range, states=RECOVERABLE_STATES)
+
+
+def count_missed(eligible: EligibleEvents, endpoint: Endpoint, ranges: Sequence[TimeRange]) -> list[int]:
+    """Return a count or a `LowerBound` for each time range. The ranges must have the same end."""
+    try:
+        with statement_timeout(conf.current().DATABASE, COUNT_TIMEOUT_SECONDS):
+            return _count_missed(eligible, endpoint, ranges)
+    except StatementTimeout:  # A count is only displayed, so it must not prevent the recovery.
+        return [LowerBound(0)] * len(ranges)
+
+
+def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, ranges: Sequence[TimeRange]) -> list[int]:
+    alias = conf.current().DATABASE
+    longest = min(ranges, key=lambda time_range: time_range.since)
+    event_filters = [time_range.build_event_filter() for time_range in ranges]
+    # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
+    scheduled = select_queued(alias, endpoint.pk).exclude(last_error="")
+    scheduled = scheduled.filter(
+        longest.build_delivery_filter(),
+        due_at__gt=eligible.now + MIN_RETRY_DELAY,
+        occurred_at__gte=eligible.retention_cutoff,
+    )
+    delivery_filters = [time_range.build_delivery_filter() for time_range in ranges]
+    parts = [_count_each(eligible.exclude_filtered(scheduled, "event_id"), delivery_filters)]
+    missed = select_missed(eligible, endpoint, longest)
+    is_newest = _build_newest_filter(eligible, endpoint, longest)
+    newest = missed.filter(eligible.build_key_filter(longest), is_newest)
+    parts.append(_count_each(eligible.exclude_filtered(newest), event_filters))
+    if not is_newest:
+        return list(map(sum, zip(*parts, strict=True)))
+    failed = Delivery.objects.using(alias).filter(
+        longest.build_delivery_filter(),
+        endpoint=endpoint,
+        state__in=RECOVERABLE_STATES,
+        first_delivered_at=None,
+    )
+    older = missed.filter(~is_newest, pk__in=failed.values("event_id")[:MAX_EXAMINED_EVENTS])
+    parts.append(_count_each(eligible.exclude_filtered(older), event_filters))
+    totals = []
+    for time_range, counts in zip(ranges, zip(*parts, strict=True), strict=True):
+        is_cut_short = time_range == longest or _build_newest_filter(eligible, endpoint, time_range)
+        totals.append(LowerBound(sum(counts)) if is_cut_short else sum(counts))
+    return totals
+
+
+def _build_newest_filter(eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange) -> Q:
+    """Return a filter for the events that a count examines. It is empty if that is all of the range."""
+    events = eligible.select_in_scope()
+    if endpoint.scope == "platform":
+        column = "pk"
+        keys = find_key_range(events.db, Event, time_range.since, time_range.until)
+        events = events.filter(keys.build_filter())
+    else:
+        column = "occurred_at"
+    events = events.filter(time_range.build_range_filter("occurred_at"))
+    values = events.order_by(f"-{column}").values_list(column, flat=True)
+    first_omitted = values[MAX_EXAMINED_EVENTS : MAX_EXAMINED_EVENTS + 1].first()
+    return Q() if first_omitted is None else Q(**{f"{column}__gt": first_omitted})
+
+
+def _count_each(rows: QuerySet[Any], filters: Sequence[Q]) -> list[int]:
+    """Return how many rows match each filter, with one query."""
+    aggregates = {f"count_{index}": Count("pk", filter=condition) for index, condition in enumerate(filters)}
+    counts = rows.aggregate(**aggregates)
+    return [counts[name] for name in aggregates]

@@ -9,13 +9,16 @@ from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
 from tests.support.actions.jobs import counts, finished, one_batch
-from webhooks_app import create_portal_link, remove_tenant, tenants
+from tests.support.pages.portal_fixtures import visitor
+from webhooks_app import remove_tenant, tenants
 from webhooks_app.actions.deliveries import missed_counts
 from webhooks_app.actions.jobs import recover as recovery
 from webhooks_app.actions.retention import erase as erasure
 from webhooks_app.admin import repairs
-from webhooks_app.models import Delivery, Endpoint, Job, OutboxEntry
+from webhooks_app.models import Delivery, Endpoint, Job, OutboxEntry, RateBucket
 from webhooks_app.pipeline.emitting.quotas import ROW_BYTES
+
+__all__ = ["visitor"]
 
 pytestmark = pytest.mark.django_db
 
@@ -43,11 +46,12 @@ def busy_endpoint(monkeypatch):
     return endpoint
 
 
-def test_pages_show_a_lower_bound_and_start_the_recovery(busy_endpoint, client, admin_client):
+def test_pages_show_a_lower_bound_and_start_the_recovery(busy_endpoint, network, visitor, admin_client):
     since = {"since": yesterday().isoformat()}
     admin_url = reverse("admin:webhooks_app_endpoint_verb", args=[busy_endpoint.pk, "recover"])
     assert "Selected deliveries: 1+." in admin_client.post(admin_url, since).text
-    client.post(create_portal_link("acme", permissions=["webhooks:read", "webhooks:replay"]).url)
+    network(ACTOR_RESOLVER="tests.support.pages.portal_fixtures.actor_of")
+    client = visitor("ann@acme")
     url = reverse("webhooks_portal:recover", args=[busy_endpoint.public_id])
     assert "Recover 1+" in client.get(url).text
 
@@ -64,9 +68,11 @@ def test_total_rises_with_the_progress(busy_endpoint, monkeypatch):
     assert counts(one_batch(job)) == ("running", 3, 3, 0)
 
 
-@pytest.mark.parametrize(("quota_rows", "error", "queued"), [(4, "storage_quota_exceeded", 0), (5, "", 5)])
-def test_uncounted_events_are_charged(busy_endpoint, network, quota_rows, error, queued):
-    network(TENANT_STORAGE_BYTES=quota_rows * ROW_BYTES + 1)
+@pytest.mark.parametrize(("quota_rows", "error", "queued"), [(4, "storage_quota_exceeded", 0), (8, "", 5)])
+def test_uncounted_events_are_charged(busy_endpoint, quota_rows, error, queued):
+    RateBucket.objects.create(
+        key="storage:tenant:acme", tokens=quota_rows * ROW_BYTES, updated_at=timezone.now()
+    )
     job = finished(recovery.recover(tenant(), busy_endpoint, since=yesterday()))
     assert (job.error, Delivery.objects.filter(state="pending").count()) == (error, queued)
 

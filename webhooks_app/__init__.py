@@ -33,6 +33,7 @@ __all__ = [
     "remove_tenant",
     "revoke_portal_link",
     "revoke_portal_links",
+    "suppress_model_events",
     "withdraw_events",
 ]
 
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from .connect.bulk import emit_model_events
     from .connect.changes import defer_model_events
     from .connect.django_webhook import connect_django_webhook_models
+    from .connect.suppression import suppress_model_events
     from .core.secrets.references import SecretReference
     from .endpoints import create_endpoint
     from .event_types import event_type
@@ -81,6 +83,7 @@ _MODULE_BY_NAME = {
     "on_event": "pipeline.reporting.listeners",
     "recover_all": "repairs",
     "remove_tenant": "tenants",
+    "suppress_model_events": "connect.suppression",
     "revoke_portal_link": "portal_links",
     "withdraw_events": "repairs",
     "revoke_portal_links": "portal_links",

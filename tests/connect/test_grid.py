@@ -13,10 +13,11 @@ The tests run a sample. Set GRID=full to run every cell, which takes a few minut
 
 import os
 import random
+from itertools import cycle
 
 import pytest
 
-from tests.connect.grid.cells import CELLS, REVERSE_ONE_TO_ONE, Cell
+from tests.connect.grid.cells import CELLS, REVERSE_ONE_TO_ONE, SUPPRESSIONS, Cell
 from tests.connect.grid.records import read_record, run_cells
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
@@ -102,7 +103,7 @@ def list_tenants(outcome):
     return [tenant for _, tenant, _ in outcome.events]
 
 
-@pytest.mark.parametrize("cell", REPORTED_FAULTS, ids=lambda cell: ", ".join([*cell[1:-1], *cell.options]))
+@pytest.mark.parametrize("cell", REPORTED_FAULTS, ids=lambda cell: ", ".join([*cell[1:5], *cell.options]))
 def test_reported_fault(outcomes, cell):
     assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
 
@@ -110,6 +111,20 @@ def test_reported_fault(outcomes, cell):
 def test_every_cell_has_the_outcome_of_0_9(outcomes):
     record = read_record("0.9.0")
     assert {cell: outcome for cell, outcome in outcomes.items() if outcome != record[cell]} == {}
+
+
+def test_suppression_removes_only_the_events_that_it_covers(outcomes):
+    """Every fourth cell runs again with one kind of suppression."""
+    record = read_record("0.9.0")
+    plain_cells = random.Random(0).sample(list(outcomes), len(outcomes) // 4)
+    cells = [cell._replace(suppression=kind) for cell, kind in zip(plain_cells, cycle(SUPPRESSIONS))]
+    for cell, outcome in run_cells(cells).items():
+        plain = record[cell._replace(suppression="")]
+        if cell.suppression in ("all models", "the customer"):
+            assert outcome.events == [], cell
+            assert outcome.error in (None, plain.error), cell
+        else:
+            assert outcome == plain, cell
 
 
 def test_operation_still_succeeds_and_keeps_its_tenant(outcomes, v0_5, v0_6):

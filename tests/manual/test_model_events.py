@@ -96,6 +96,13 @@ def test_bulk_update_emits_for_the_changed_rows(connected, run_example, shop, cu
     ]
 
 
+def test_remote_change_is_not_sent_back(connected, run_example, shop, customer, deliver):
+    order = shop.Order.objects.create(customer=customer)
+    deliver()
+    run_example("howto/model-events.md", "def apply_remote_status").apply_remote_status(order.pk, "paid")
+    assert (shop.Order.objects.get().status, deliver()) == ("paid", [])
+
+
 def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, deliver, request):
     def save_raw(status):
         rows = [{"model": "shop.order", "pk": 7, "fields": {"customer": customer.pk, "status": status}}]

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from django.core.checks import CheckMessage
 from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
-from django.db import connections, router
+from django.db import connections, models, router
 from django.urls import get_resolver
 
 from .. import conf
@@ -22,9 +22,15 @@ _Problem = tuple[str, str]
 
 def check_connected_models(settings: conf.Settings) -> Iterator[CheckMessage]:
     for binding in cast("Iterable[Binding]", connected.connections.values()):
-        for find_problems in (_check_database, _check_paths, _check_serializer):
+        for check_id, find_problems in (
+            ("W018", _check_database),
+            ("W018", _check_paths),
+            ("W018", _check_serializer),
+            ("W022", _check_auto_now),
+            ("W023", _check_database_cascades),
+        ):
             for problem, hint in find_problems(binding, settings):
-                yield build_message("W018", f"connect_model({binding.model._meta.label}): {problem}", hint)
+                yield build_message(check_id, f"connect_model({binding.model._meta.label}): {problem}", hint)
 
 
 def _check_database(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
@@ -95,6 +101,48 @@ def _check_serializer(binding: "Binding", settings: conf.Settings) -> Iterator[_
             yield (
                 f'the serializer links to the view "{name}", which is not in the URLconf.',
                 "Correct the field's view_name, including its namespace.",
+            )
+
+
+def _check_auto_now(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+    if binding.only_if_changed is not True or "updated" not in binding.events:
+        return
+    for field in binding.model._meta.concrete_fields:
+        # An `auto_now` date changes only once a day.
+        is_auto_now = isinstance(field, models.DateTimeField | models.TimeField) and field.auto_now
+        if is_auto_now and field.name in _list_serialized_attributes(binding):
+            yield (
+                f"only_if_changed=True sees a change in every save, because the data includes the auto_now "
+                f"field {binding.model.__name__}.{field.name}.",
+                "List the fields to compare in only_if_changed, or remove this field from the serializer.",
+            )
+
+
+def _list_serialized_attributes(binding: "Binding") -> set[str]:
+    """Return the attributes that a serializer class reads from the row. Those of a function are unknown."""
+    from ..connect.serializers import is_drf_serializer, is_pydantic_schema
+
+    serializer = binding.declared["serializer"]
+    if is_pydantic_schema(serializer):
+        return {field.alias or name for name, field in serializer.model_fields.items()}
+    if not is_drf_serializer(serializer) or callable(binding.declared["context"]):
+        return set()
+    try:
+        return {field.source for field in binding.build_serializer().fields.values() if not field.write_only}
+    except Exception:  # `_check_serializer()` reports an invalid declaration.
+        return set()
+
+
+def _check_database_cascades(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+    cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 added it.
+    if cascade is None or "deleted" not in binding.events:
+        return
+    for field in binding.model._meta.concrete_fields:
+        if getattr(field.remote_field, "on_delete", None) is cascade:
+            yield (
+                f"a row that is deleted through {binding.model.__name__}.{field.name} emits no event, "
+                "because DB_CASCADE sends no signals.",
+                "Use CASCADE, or delete these rows with delete() first.",
             )
 
 

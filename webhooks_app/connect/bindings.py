@@ -10,6 +10,7 @@ from ..event_types.connected import connections
 from .relations import Watch, get_concrete_model
 from .schemas import get_schema
 from .serializers import build_default_context, build_serializer
+from .suppression import is_suppressed
 
 CREATED: Final = "created"
 UPDATED: Final = "updated"
@@ -49,6 +50,11 @@ class Binding:
     def compares_states(self) -> bool:
         """Whether the event for a write depends on the row's state before that write."""
         return self.condition is not None or bool(self.only_if_changed)
+
+    @property
+    def is_suppressed(self) -> bool:
+        """Whether the caller is inside a `suppress_model_events()` block that covers the model."""
+        return is_suppressed(self.model)
 
     def reacts_to(self, action: str) -> bool:
         """Return whether a write can emit an event. An update can make a row meet or fail the condition."""
@@ -112,9 +118,12 @@ def get_watches(model: type[Model]) -> list[tuple[Binding, Watch]]:
     """Return the watches that observe the rows of `model`, each with its binding.
 
     The bindings of child models come first, then those of their parents, and then those of proxies. If
-    several bindings emit the same event type, the first one takes precedence.
+    several bindings emit the same event type, the first one takes precedence. Suppressed ones are omitted.
     """
     pairs = [
-        (binding, watch) for binding in registry.values() for watch in binding.watches if watch.model is model
+        (binding, watch)
+        for binding in registry.values()
+        for watch in binding.watches
+        if watch.model is model and not binding.is_suppressed
     ]
     return sorted(pairs, key=lambda pair: (pair[0].model._meta.proxy, -len(pair[0].model.__mro__)))

@@ -101,7 +101,8 @@ def _around_write(
     watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
     with ensure_transaction(using), _track_relations(watches, instance, using):
         for binding in bindings:
-            if binding.compares_states and (pk := binding.get_pk(instance)) is not None:
+            needs_state = binding.compares_states and not binding.is_suppressed
+            if needs_state and (pk := binding.get_pk(instance)) is not None:
                 prepare_change(binding, pk, using, instance)
         with track_save(bindings, instance, using):
             return write(*args, **kwargs)
@@ -172,7 +173,9 @@ def _on_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None
         return
     using = _get_database(instance, details)
     _announced_deletions.pop(instance._state, None)
-    if _is_sent_by_django(instance, details):
+    if binding.is_suppressed:  # The deferred events of earlier writes still need the row.
+        changes.flush_before_deletion(binding, binding.get_pk(instance), using)
+    elif _is_sent_by_django(instance, details):
         changes.flush_before_deletion(binding, binding.get_pk(instance), using)
         start_deletion(binding, instance, using, batch=(sender, id(details["origin"])))
     elif DELETED in binding.events:

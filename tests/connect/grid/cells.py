@@ -46,6 +46,8 @@ OPTIONS = [
 ]
 OPERATIONS = ("create", "update", "delete")
 CALLERS = ("autocommit", "atomic", "admin")
+# What a `suppress_model_events()` block covers. The releases have no such block, so `CELLS` has none either.
+SUPPRESSIONS = ("all models", "the customer", "another model", "an earlier write")
 # The states that a form can produce. An "unsaved" inline is a new one that is marked for deletion.
 INLINE_STATES = {
     "create": ("not loaded", "unsaved", "saved afterwards"),
@@ -67,6 +69,7 @@ class Cell(NamedTuple):
     caller: str
     reader: str
     options: tuple[str, ...] = ()
+    suppression: str = ""
 
 
 def is_included(cell):
@@ -87,5 +90,5 @@ def is_included(cell):
     return True
 
 
-_COMBINATIONS = product(RELATIONS, STATES, OPERATIONS, CALLERS, READERS + FURTHER_READERS, OPTIONS)
+_COMBINATIONS = product(RELATIONS, STATES, OPERATIONS, CALLERS, READERS + FURTHER_READERS, OPTIONS, [""])
 CELLS = [cell for cell in map(Cell._make, _COMBINATIONS) if is_included(cell)]

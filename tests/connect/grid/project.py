@@ -10,6 +10,7 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import connection, transaction
 
+import webhooks_app
 from webhooks_app import connect_model
 from webhooks_app.connect import bindings
 from webhooks_app.models import OutboxEntry
@@ -70,6 +71,20 @@ def build_arguments(cell):
     return arguments
 
 
+def suppress(cell):
+    """Return the context manager around the cell's operation."""
+    if not cell.suppression:
+        return nullcontext()
+    if cell.suppression == "an earlier write":
+        with webhooks_app.suppress_model_events():
+            for customer in Customer.objects.all():
+                customer.save()
+        return nullcontext()
+    connect_model(User, events={"updated": "user.updated"}, serializer=str)
+    models = {"all models": (), "the customer": (Customer,), "another model": (User,)}
+    return webhooks_app.suppress_model_events(*models[cell.suppression])
+
+
 def create_tables():
     call_command("migrate", run_syncdb=True, verbosity=0)
     User.objects.create(pk=1)
@@ -92,7 +107,7 @@ def run_cell(cell):
     operation = situation.run_in_admin if cell.caller == "admin" else situation.run_directly
     error = None
     try:
-        with transaction.atomic() if cell.caller == "atomic" else nullcontext():
+        with transaction.atomic() if cell.caller == "atomic" else nullcontext(), suppress(cell):
             operation()
     except AssertionError:
         raise

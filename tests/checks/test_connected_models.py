@@ -1,0 +1,66 @@
+"""Warnings about connected models whose events are missing or never end."""
+
+import pydantic
+import pytest
+from django.db import models
+from django.test.utils import isolate_apps
+from rest_framework import serializers
+
+from tests.support.connect.fixtures import _reset_process_state
+from tests.support.connect.model_events import connect
+from webhooks_app.checks import check_settings
+
+__all__ = ["_reset_process_state"]
+
+
+def list_warnings(check_id):
+    return [message.msg for message in check_settings() if message.id == f"webhooks_app.{check_id}"]
+
+
+@pytest.fixture
+def model(monkeypatch):
+    """A model with an `auto_now` field, whose rows the database deletes with their parents."""
+    if not hasattr(models, "DB_CASCADE"):  # Django 6.1 added it.
+        monkeypatch.setattr(models, "DB_CASCADE", lambda *arguments: None, raising=False)
+    with isolate_apps("tests.testapp"):
+
+        class Contact(models.Model):
+            parent = models.ForeignKey("self", models.DB_CASCADE)
+            updated_at = models.DateTimeField(auto_now=True)
+
+            class Meta:
+                app_label = "testapp"
+
+        yield Contact
+
+
+def build_serializer(model, fields, **declared):
+    meta = type("Meta", (), {"model": model, "fields": fields})
+    return type("Serializer", (serializers.ModelSerializer,), {"Meta": meta, **declared})
+
+
+@pytest.mark.parametrize(
+    ("build", "only_if_changed", "is_reported"),
+    [
+        (lambda model: build_serializer(model, "__all__"), True, True),
+        (
+            lambda model: build_serializer(model, ["at"], at=serializers.CharField(source="updated_at")),
+            True,
+            True,
+        ),
+        (lambda model: pydantic.create_model("Schema", updated_at=(str, ...)), True, True),
+        (lambda model: build_serializer(model, ["id"]), True, False),
+        (lambda model: build_serializer(model, "__all__"), ["parent"], False),
+        (lambda model: build_serializer(model, "__all__"), False, False),
+        (lambda model: str, True, False),
+    ],
+)
+def test_auto_now_field_that_defeats_the_comparison(model, build, only_if_changed, is_reported):
+    connect(build(model), model, only_if_changed=only_if_changed)
+    assert ["Contact.updated_at" in text for text in list_warnings("W022")] == [True] * is_reported
+
+
+@pytest.mark.parametrize(("action", "is_reported"), [("deleted", True), ("updated", False)])
+def test_rows_that_the_database_deletes(model, action, is_reported):
+    connect(str, model, events={action: "contact.changed"})
+    assert ["Contact.parent" in text for text in list_warnings("W023")] == [True] * is_reported

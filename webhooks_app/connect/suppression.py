@@ -1,0 +1,68 @@
+"""Let a block of code write connected rows without emitting their events.
+
+The functions that detect a write ask `is_suppressed()`. Those that record events do not, so the events of
+earlier writes and of `emit_model_events()` are still recorded inside the block.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from django.db.models import Model
+
+from ..event_types.connected import connections
+from ..exceptions import ConfigurationError
+
+if TYPE_CHECKING:
+    from contextlib import _GeneratorContextManager
+
+
+@dataclass(slots=True)
+class _Block:
+    models: tuple[type[Model], ...]
+    # A task that was started in the block has a copy of its context, and can outlive it.
+    is_open: bool = True
+
+
+_blocks: ContextVar[tuple[_Block, ...]] = ContextVar("webhooks_suppressing_blocks", default=())
+
+
+def suppress_model_events(*models: type[Model]) -> "_GeneratorContextManager[None]":
+    """Emit no model events for the writes in a block, as if they were made with `QuerySet.update()`.
+
+    This affects only the current thread or task. The result is also a decorator for synchronous functions.
+
+    Args:
+        models: The connected models whose events are suppressed, including those of their subclasses. The
+            default is all connected models.
+
+    Raises:
+        ConfigurationError: An argument is not a model, or neither it nor a subclass is connected.
+    """
+    if not all(isinstance(model, type) and issubclass(model, Model) for model in models):
+        raise ConfigurationError("suppress_model_events() takes model classes. As a decorator, it needs ().")
+    return _suppress(models)
+
+
+@contextmanager
+def _suppress(models: tuple[type[Model], ...]) -> Iterator[None]:
+    # A decorator can be applied before the models are connected, so they are checked only now.
+    for model in models:
+        if not any(issubclass(connected, model) for connected in connections):
+            raise ConfigurationError(
+                f"{model.__name__} is not connected. Name the connected model whose events it would cause."
+            )
+    block = _Block(models or (Model,))
+    token = _blocks.set((*_blocks.get(), block))
+    try:
+        yield
+    finally:
+        block.is_open = False
+        _blocks.reset(token)
+
+
+def is_suppressed(model: type[Model]) -> bool:
+    """Return whether a write now emits no event of a connected model."""
+    return any(block.is_open and issubclass(model, block.models) for block in _blocks.get())

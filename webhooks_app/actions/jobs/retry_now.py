@@ -110,7 +110,7 @@ class RetryNowSteps:
             if after:
                 return find_next_key(deliveries, after, "event_id")
             bounds = find_key_bounds(
-                deliveries.filter(endpoint_id=job.endpoint_id, state=PENDING), "event_id"
+                deliveries.filter(endpoint_id=job.endpoint_id or 0, state=PENDING), "event_id"
             )
             return bounds and bounds[0]
 

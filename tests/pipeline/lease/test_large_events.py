@@ -5,7 +5,17 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.pipeline.driving import ALIAS, attempt, claim, claimed, keys_of, waiting
+from tests.support.pipeline.driving import (
+    ALIAS,
+    attempt,
+    claim,
+    claimed,
+    due_endpoint_ids,
+    keys_of,
+    seconds_until_poll,
+    send,
+    waiting,
+)
 from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.core.batches import MAX_ARRAY_BYTES
 from webhooks_app.db.transactions import db_now
@@ -127,9 +137,45 @@ def test_tenant_without_memory_waits_without_an_attempt(receiver):
     endpoint = open_endpoint()
     waiting(endpoint, data=LARGE)
     capacity = Capacity(100, 100, extra_bytes=100_000)
-    assert not claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of([endpoint])).groups
+    lease = claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of([endpoint]))
+    assert not lease.groups
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(0.1)
     attempt(endpoint)
     assert list(Delivery.objects.values_list("state", "attempts")) == [("delivered", 1)]
+
+
+def block_after_one_request(endpoint, clock, seconds, capacity):
+    """Start one request, and poll for a second one after `seconds`. Return both leases."""
+    waiting(endpoint, data=LARGE)
+    first = claim(endpoint)
+    capacity.acquire(first.endpoints[endpoint.pk])
+    clock.advance(seconds=seconds)
+    waiting(endpoint, data=LARGE)
+    second = claim_deliveries(ALIAS, capacity, db_now(ALIAS))
+    assert not second.groups
+    return first, second
+
+
+@pytest.mark.parametrize("limit", ["open_bytes", "extra_bytes"])
+@pytest.mark.parametrize(("age", "wait"), [(0, 0.1), (1, 0.5), (10, 5), (26, 4)])
+def test_endpoint_without_memory_is_polled_less_often_while_it_hangs(clock, limit, age, wait):
+    endpoint = open_endpoint(policy_overrides={"total_timeout": 15})
+    _, lease = block_after_one_request(endpoint, clock, age, Capacity(100, 100, **{limit: 0}))
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(wait, abs=0.01)
+
+
+def test_result_ends_the_wait_for_memory(receiver, clock):
+    endpoint = open_endpoint()
+    first, _ = block_after_one_request(endpoint, clock, 10, Capacity(100, 100, open_bytes=0))
+    assert due_endpoint_ids() == []
+    send(first)()
+    assert due_endpoint_ids() == [endpoint.pk]
+
+
+def test_endpoint_that_lacks_only_a_slot_is_polled_soon(clock):
+    endpoint = open_endpoint()
+    _, lease = block_after_one_request(endpoint, clock, 10, Capacity(1, 1))
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(0.1)
 
 
 def test_small_events_of_an_ordering_group_need_no_extra_memory():

@@ -40,11 +40,13 @@ class Choice:
 
     `waits` has the seconds until the next poll of each endpoint that is rate-limited, throttled or buffering.
     `postponed_ids` are the endpoints whose large requests wait only because the lease is full.
+    `ids_without_memory` are the endpoints with a request for which the process has no memory.
     """
 
     groups: list[SendGroup] = field(default_factory=list)
     waits: dict[int, float] = field(default_factory=dict)
     postponed_ids: set[int] = field(default_factory=set)
+    ids_without_memory: set[int] = field(default_factory=set)
 
 
 def get_read_limits(
@@ -292,6 +294,8 @@ def _apply_limits(
         group = _fit_into_memory(wanted_group, endpoint, capacity)
         extra_bytes = count_extra_bytes(endpoint, group)
         if not capacity.has_slot_for(endpoint, extra_bytes):
+            if not capacity.has_memory_for(endpoint, extra_bytes):
+                choice.ids_without_memory.add(endpoint_id)
             continue
         if extra_bytes and remaining_bytes <= 0:
             choice.postponed_ids.add(endpoint_id)

@@ -417,9 +417,23 @@ def _schedule_polls(
         if state.next_at is not None and state.next_at <= now:
             if endpoint_id in choice.waits:  # The endpoint is rate-limited, throttled or buffering.
                 state.next_at = now + min(timedelta(seconds=choice.waits[endpoint_id]), MAX_LIMIT_WAIT)
-            elif (
-                not group_counts[endpoint_id] and endpoint_id not in candidates.poll_again
-            ):  # Avoid a busy loop.
-                state.next_at = now + BLOCKED_POLL_INTERVAL
-            else:
+            elif group_counts[endpoint_id] or endpoint_id in candidates.poll_again:
                 lease.has_more = True
+            else:  # Avoid a busy loop.
+                state.next_at = now + _get_blocked_wait(endpoint, choice, now)
+
+
+def _get_blocked_wait(endpoint: EndpointSnapshot, choice: Choice, now: datetime) -> timedelta:
+    """Return the poll delay of an endpoint for which nothing could be claimed.
+
+    If it lacks memory, the delay grows while its requests hang. Polling hundreds of such endpoints would take
+    all of a small worker's CPU time, and others would queue behind them. Recording a result ends the wait.
+    """
+    expiries = [until for until, _ in get_active_claims(endpoint.state, now).values()]
+    if not expiries or endpoint.endpoint_id not in choice.ids_without_memory:
+        return BLOCKED_POLL_INTERVAL
+    # If another endpoint's timeout has extended the lease, the age is too low, which only wastes a poll.
+    lease_duration = LEASE_MARGIN + timedelta(seconds=endpoint.policy.total_timeout)
+    newest_age = lease_duration - timedelta(seconds=max(expiries) - now.timestamp())
+    remaining = timedelta(seconds=min(expiries) - now.timestamp())
+    return max(BLOCKED_POLL_INTERVAL, min(newest_age / 2, remaining, MAX_LIMIT_WAIT))

@@ -284,16 +284,17 @@ class Capacity:
         Some slots always stay free for other owners, because all receivers of an owner can start to hang at
         the same time, even if they were fast before.
         """
-        if extra_bytes and not self._has_memory_for(endpoint, extra_bytes):
+        if not self.has_memory_for(endpoint, extra_bytes):
             return False
         # A partner's tenants share the partner's slots. The reserved slots keep one tenant with hanging
         # receivers from using all of them.
-        is_sending = self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] > 0
-        reserved = self.reserved_slots if is_sending else 0
+        reserved = self.reserved_slots if self._is_tenant_sending(endpoint) else 0
         if endpoint.is_new_or_slow and not self._has_slow_slot_for(endpoint, self.slow_slots - reserved):
             return False
-        free_slots = min(self.slots - reserved, self.open_bytes // SLOT_BYTES) if is_sending else self.slots
-        return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_slots
+        return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * (self.slots - reserved)
+
+    def _is_tenant_sending(self, endpoint: EndpointSnapshot) -> bool:
+        return self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] > 0
 
     def _has_slow_slot_for(self, endpoint: EndpointSnapshot, free_slots: int) -> bool:
         """Return whether the endpoint may use one of the free slots of new and slow endpoints.
@@ -307,7 +308,14 @@ class Capacity:
             free_slots -= used_by_others + INITIAL_CONCURRENCY
         return self.slow_used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_slots
 
-    def _has_memory_for(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
+    def has_memory_for(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
+        """Return whether the limits on memory allow one more request to the endpoint."""
+        if extra_bytes and not self._has_extra_bytes_for(endpoint, extra_bytes):
+            return False
+        max_requests = SLOTS_PER_FREE_SLOT * (self.open_bytes // SLOT_BYTES)
+        return self.used_by_owner[endpoint.slot_owner] < max_requests or not self._is_tenant_sending(endpoint)
+
+    def _has_extra_bytes_for(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
         """Return whether a large request may start.
 
         It must leave as much free as it takes, so that hanging batches cannot block single events.

@@ -46,6 +46,10 @@ class SteppedSenders:
             self._may_run.acquire()
         self._is_woken = False
 
+    def catch_up(self, get_record_time):
+        """Yield nothing, because each request has already finished."""
+        return iter(())
+
     def close(self):
         """Implement the senders' interface."""
 

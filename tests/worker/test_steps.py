@@ -73,6 +73,9 @@ class Stage:
             self.now += seconds
         self._is_woken = False
 
+    def catch_up(self, get_record_time):
+        return iter(())
+
     def _poll(self, alias, since, outages):
         self.steps.append(("poll", self.now))
         if self.poll_errors:

@@ -165,8 +165,12 @@ class Worker:
     def _run_once(self) -> None:
         try:
             self._wait(min(self._get_pass_time(), self._recorder.get_due_time()) - time.monotonic())
+            due_ids: set[int] = set()
+            for _ in self.senders.catch_up(self._recorder.get_due_time):
+                due_ids |= self._record()
+            self._release_finished_groups()
             self._refresh()
-            due_ids = self._record()
+            due_ids |= self._record()
             if time.monotonic() >= self._get_pass_time():
                 self._run_pass(due_ids)
             elif time.monotonic() >= self._disconnect_at and self._recorder.is_empty:
@@ -217,6 +221,8 @@ class Worker:
     def _wait(self, seconds: float) -> None:
         """Wait for a wake-up or a result. Requests continue meanwhile."""
         self.senders.wait(min(max(0.0, seconds), self._max_wait_seconds))
+
+    def _release_finished_groups(self) -> None:
         for endpoint, group in self._recorder.take_finished_groups():
             self._capacity.release(endpoint, count_extra_bytes(endpoint, group))
             self._bulk_in_flight -= group[0].priority == BULK

@@ -8,6 +8,7 @@ import logging
 import queue
 import threading
 import time
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -30,7 +31,7 @@ SLOW_REQUEST_SECONDS = 0.01
 # cannot send those batches.
 MAX_BROKER_THREADS = 64
 IDLE_EXIT_SECONDS = 10.0
-# Connections that are always ready can keep the worker from its other work for this long. The handshakes of a
+# Connections that are always ready can postpone the worker's next pass for this long. The handshakes of a
 # full lease take about as long with a quarter of a core.
 MAX_CATCH_UP_SECONDS = 4.0
 # The worker's other work takes this long between two waits only if it lacks CPU time or the database is slow.
@@ -51,6 +52,9 @@ class Senders(Protocol):
     def wait(self, seconds: float) -> None:
         """Let the requests progress for up to `seconds`."""
 
+    def catch_up(self, get_record_time: Callable[[], float]) -> Iterator[None]:
+        """After `wait()`, attend to requests that still need this thread. Yield when results are due."""
+
     def close(self) -> None:
         """Shut down after the work in progress."""
 
@@ -63,7 +67,11 @@ class CurlSenders:
         self._loop = loop
         self._is_woken = False
         self._worker_thread_id = 0
+        self._is_busy = False
         self._returned_at = time.monotonic()
+        # How long the worker's other work took before the last wait, and what was then left to upload.
+        self._away_seconds = 0.0
+        self._unsent_bytes = 0
         self._threads = FairThreads(MAX_BROKER_THREADS)
 
     def submit(self, steps: Steps[None]) -> None:
@@ -104,26 +112,37 @@ class CurlSenders:
             self._loop.call(_noop)
 
     def wait(self, seconds: float) -> None:
-        """Run the event loop until `wake()` is called or `seconds` have passed, and it has caught up.
+        """Run the event loop until `wake()` is called or `seconds` have passed."""
+        self._worker_thread_id = threading.get_ident()
+        self._away_seconds = time.monotonic() - self._returned_at
+        was_away_long = self._away_seconds >= LONG_ABSENCE_SECONDS
+        self._unsent_bytes = self._loop.count_unsent_bytes() if was_away_long else 0
+        until = time.monotonic() + seconds
+        self._is_busy = self._loop.run(0.0 if self._is_woken else seconds)
+        while not self._is_woken and (remaining := until - time.monotonic()) > 0:
+            self._is_busy = self._loop.run(remaining)
+        self._is_woken = False
+
+    def catch_up(self, get_record_time: Callable[[], float]) -> Iterator[None]:
+        """Run the event loop until no connection is ready. Yield whenever results are due to be recorded.
 
         A handshake or an upload takes many iterations. If the worker started new requests between them, the
         open ones would time out whenever CPU time is scarce.
         """
-        self._worker_thread_id = threading.get_ident()
-        away_seconds = time.monotonic() - self._returned_at
-        unsent_bytes = self._loop.count_unsent_bytes() if away_seconds >= LONG_ABSENCE_SECONDS else 0
-        until = time.monotonic() + seconds
-        is_busy = self._loop.run(0.0 if self._is_woken else seconds)
-        while not self._is_woken and (remaining := until - time.monotonic()) > 0:
-            is_busy = self._loop.run(remaining)
         until = time.monotonic() + MAX_CATCH_UP_SECONDS
-        while is_busy and time.monotonic() < until:
-            is_busy = self._loop.run(0.0)
-        if unsent_bytes and self._loop.count_unsent_bytes() < unsent_bytes:
+        while self._is_busy and time.monotonic() < until:
+            if get_record_time() <= time.monotonic():
+                yield
+                # Responses that arrived meanwhile do not count, or steady traffic would prevent new requests.
+                self._loop.run(0.0)
+            self._is_busy = self._loop.run(0.0)
+        if self._unsent_bytes and self._loop.count_unsent_bytes() < self._unsent_bytes:
             # An upload needs many round trips, so it gets as much time as the worker's other work has taken.
-            until = min(until, time.monotonic() + away_seconds)
-            while (remaining := until - time.monotonic()) > 0 and self._loop.count_unsent_bytes():
-                self._loop.run(remaining)
+            until = min(until, time.monotonic() + self._away_seconds)
+            while time.monotonic() < until and self._loop.count_unsent_bytes():
+                if get_record_time() <= time.monotonic():
+                    yield
+                self._loop.run(min(until, get_record_time()) - time.monotonic())
         self._is_woken = False
         self._returned_at = time.monotonic()
 
@@ -170,6 +189,10 @@ class SenderPool:
             seconds = min(seconds, SLOW_REQUEST_SECONDS)
         self._woken.wait(seconds)
         self._woken.clear()
+
+    def catch_up(self, get_record_time: Callable[[], float]) -> Iterator[None]:
+        """Do nothing, because the requests have their own threads."""
+        return iter(())
 
     def _grow(self) -> None:
         """Start more threads for the waiting tasks."""

@@ -34,6 +34,7 @@ class LoopSenders:
         self.submitted = []
         self.submit = self.submitted.append
         self.wake = self.close = lambda: None
+        self.catch_up = lambda get_record_time: ()
 
     def wait(self, seconds):
         while self.submitted:

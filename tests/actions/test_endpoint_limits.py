@@ -79,6 +79,13 @@ def test_invalid_min_in_flight_is_rejected(given):
     assert paths(**given) == ["min_in_flight"]
 
 
+@pytest.mark.parametrize("given", [{"ordering": "fifo"}, {"policy": "quick"}])
+def test_min_in_flight_error_names_fifo_ordering(given):
+    assert get_errors(min_in_flight=30, **given) == [
+        ("min_in_flight", "must be 1 or unset when ordering is fifo")
+    ]
+
+
 def test_invalid_max_in_flight_is_not_compared_with_the_minimum():
     assert paths(min_in_flight=5, max_in_flight=0) == ["max_in_flight"]
 

@@ -273,3 +273,20 @@ def test_events_are_written_while_a_rollback_waits_for_a_backup(postgres: Databa
         assert thread.is_alive()
     thread.join(TIMEOUT_SECONDS)
     assert "0035_channels_and_filters" not in postgres.list_applied()
+
+
+@pytest.mark.pg
+def test_min_in_flight_stops_a_rollback_until_it_is_removed(postgres: Database):
+    postgres.migrate()
+    postgres.run(insert("webhooks_app_endpoint", 1))
+    postgres.run(insert("webhooks_app_event", 1))
+    postgres.run("UPDATE webhooks_app_endpoint SET min_in_flight = 30")
+    postgres.run("UPDATE webhooks_app_event SET body_bytes = 250000")
+    applied = postgres.list_applied()
+    with pytest.raises(CommandError, match="`min_in_flight`: whk_1"):
+        postgres.migrate("0053")
+    assert postgres.list_applied() == applied
+    postgres.run("UPDATE webhooks_app_endpoint SET min_in_flight = NULL")
+    postgres.migrate("0053")
+    postgres.migrate()
+    assert postgres.run("SELECT body_bytes FROM webhooks_app_event") == [(None,)]

@@ -232,7 +232,9 @@ def _check_min_in_flight(cleaned: Values, endpoint: Endpoint, errors: ErrorColle
     maximum = cleaned.get("max_in_flight", endpoint.max_in_flight)
     if minimum is None or maximum is None or minimum <= maximum:
         return
-    if "min_in_flight" in cleaned:
+    if "min_in_flight" in cleaned and cleaned.get("ordering", endpoint.ordering) == FIFO:
+        errors.add("min_in_flight", "must be 1 or unset when ordering is fifo")
+    elif "min_in_flight" in cleaned:
         errors.add("min_in_flight", f"must not exceed the maximum of {maximum} concurrent requests")
     else:
         errors.add("max_in_flight", f"must not be below the minimum of {minimum} concurrent requests")

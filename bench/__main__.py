@@ -19,6 +19,7 @@ from scripts.services import install_missing
 
 RESULTS = Path(__file__).with_name("results")
 MIN_SOAK_SECONDS = 20
+MIN_EVENTS = 10_000
 Measure = Callable[[str], Iterator[dict[str, Any]]]
 
 
@@ -37,6 +38,13 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         metavar="SECONDS",
         help="the length of the soak and backup benchmarks (default: %(default)s)",
     )
+    parser.add_argument(
+        "--events",
+        type=int,
+        default=0,
+        metavar="N",
+        help="the size of the long_history benchmark (default: 5000000, or 50000 with --quick)",
+    )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--profile", action="store_true", help="sample the worker with py-spy, if installed")
     mode.add_argument("--against", metavar="REVISION", help="alternate with a git revision and print ratios")
@@ -48,6 +56,8 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error("--repeat must be at least 1")
     if options.duration < MIN_SOAK_SECONDS:
         parser.error(f"--duration must be at least {MIN_SOAK_SECONDS} seconds")
+    if options.events and options.events < MIN_EVENTS:
+        parser.error(f"--events must be at least {MIN_EVENTS}")
     if options.against and not comparison.is_revision(options.against):
         parser.error(f"{options.against} is not a revision of this git repository")
     return options
@@ -84,7 +94,13 @@ def main(arguments: Sequence[str]) -> int:
 @contextlib.contextmanager
 def _start_run(options: argparse.Namespace) -> Iterator[Measure]:
     with start_servers() as servers:
-        run = Run(servers, quick=options.quick, profile=options.profile, soak_seconds=options.duration)
+        run = Run(
+            servers,
+            quick=options.quick,
+            profile=options.profile,
+            soak_seconds=options.duration,
+            events=options.events,
+        )
 
         def measure(name: str) -> Iterator[dict[str, Any]]:
             for _ in range(options.repeat):
@@ -95,7 +111,11 @@ def _start_run(options: argparse.Namespace) -> Iterator[Measure]:
 
 @contextlib.contextmanager
 def _start_comparison(options: argparse.Namespace) -> Iterator[Measure]:
-    arguments = [f"--duration={options.duration}", *(["--quick"] if options.quick else [])]
+    arguments = [
+        f"--duration={options.duration}",
+        f"--events={options.events}",
+        *(["--quick"] if options.quick else []),
+    ]
     with (
         comparison.export_revision(options.against) as exported,
         comparison.start_runner(exported, arguments) as previous,

@@ -1,9 +1,9 @@
 """Runs benchmarks in this process.
 
-`python -m bench.runner [--quick] [--duration SECONDS]` is one side of a comparison. It prints a line when its
-servers are ready. Then it reads benchmark names from stdin, and prints a JSON list of results for each name.
-The list is empty if the benchmark failed. When a benchmark pauses, the runner prints `paused` and waits for a
-line on stdin.
+`python -m bench.runner [--quick] [--duration SECONDS] [--events N]` is one side of a comparison. It prints a
+line when its servers are ready. Then it reads benchmark names from stdin, and prints a JSON list of results
+for each name. The list is empty if the benchmark failed. When a benchmark pauses, the runner prints `paused`
+and waits for a line on stdin.
 """
 
 import argparse
@@ -42,9 +42,16 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--duration", type=int, default=SOAK_SECONDS)
+    parser.add_argument("--events", type=int, default=0)
     options = parser.parse_args()
     with start_servers() as servers:
-        run = Run(servers, quick=options.quick, soak_seconds=options.duration, pause=_wait_for_turn)
+        run = Run(
+            servers,
+            quick=options.quick,
+            soak_seconds=options.duration,
+            events=options.events,
+            pause=_wait_for_turn,
+        )
         print("ready", flush=True)
         for line in sys.stdin:
             try:

@@ -85,6 +85,8 @@ WEBHOOKS = {
 }
 if os.environ.get("BENCH_DEFAULT_LIMITS"):
     del WEBHOOKS["HOST_RATE_LIMIT"], WEBHOOKS["TENANT_RATE_LIMIT"]
+if os.environ.get("BENCH_RETENTION_DAYS"):
+    WEBHOOKS["RETENTION_DAYS"] = int(os.environ["BENCH_RETENTION_DAYS"])
 if os.environ.get("BENCH_PRIVATE_NETWORK"):  # Look up names as the compared servers do.
     del WEBHOOKS["STATIC_HOSTS"]
 if (PACKAGE / "core" / "pull.py").exists():  # Earlier revisions reject this setting.

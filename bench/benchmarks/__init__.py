@@ -20,6 +20,7 @@ class Run:
     """The context that is passed to each benchmark.
 
     Attributes:
+        events: the size of `long_history`, or 0 for its default.
         pause: lets the other side of a comparison run until its next pause. A benchmark with a long setup
             calls this between its measurements, so that both sides are measured at the same machine speed.
     """
@@ -28,6 +29,7 @@ class Run:
     quick: bool = False
     profile: bool = False
     soak_seconds: int = SOAK_SECONDS
+    events: int = 0
     pause: Callable[[], None] = lambda: None
 
     def size(self, full: int, quick: int) -> int:
@@ -113,6 +115,7 @@ ROWS = {
     "old_snapshot": Row("snapshots", "compare_ages", in_quick=False),
     "backup": Row("snapshots", "hold_backup_open", by_default=False),
     "old_rows": Row("volume", "large_table_overhead", in_quick=False),
+    "long_history": Row("long_history", "operate_on_long_history", by_default=False),
     "endurance": Row("volume", "endurance", in_quick=False),
     "scale_out": Row("scale_out", "add_workers", in_quick=False),
     "fan_out_ceiling": Row("scale_out", "fan_out_ceiling", in_quick=False),

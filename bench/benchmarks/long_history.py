@@ -43,6 +43,7 @@ MAX_TENANTS: Final = 5_000
 MIN_EVENTS_PER_TENANT: Final = 200
 MAX_OPERATION_SECONDS: Final = 60
 MAX_PRUNING_SECONDS: Final = 300
+REMOVED_TENANT: Final = "tenant-1"
 LIVE_TENANT: Final = "live"
 LIVE_INTERVAL_SECONDS: Final = 0.2
 OPERATOR: Final = operator("command", "bench")
@@ -98,16 +99,17 @@ def _measure_operations(history: History) -> Iterator[Result]:
 
 
 def _remove_small_tenant(history: History, watch: Stopwatch) -> Verify:
-    tenant_id = "tenant-1"
     with watch.request():
-        job = remove_tenant(tenant_id).job
+        job = remove_tenant(REMOVED_TENANT).job
     _finish(job)
 
     def verify() -> None:
         _expect(
-            "remaining endpoints", Endpoint.objects.filter(tenant_id=tenant_id, deleted_at=None).count(), 0
+            "remaining endpoints",
+            Endpoint.objects.filter(tenant_id=REMOVED_TENANT, deleted_at=None).count(),
+            0,
         )
-        _verify_erased(Event.objects.filter(tenant_id=tenant_id))
+        _verify_erased(Event.objects.filter(tenant_id=REMOVED_TENANT))
 
     return verify
 
@@ -143,6 +145,7 @@ def _list_last_hour(api: Client, noun: str, history: History, watch: Stopwatch) 
     def verify() -> None:
         column = "occurred_at" if noun == "events" else "recorded_at"
         events = _select_generated(history, since, history.end).filter(**{f"{column}__gte": since})
+        events = events.exclude(tenant_id=REMOVED_TENANT)
         _expect("repeated rows", len(rows) - len({row["id"] for row in rows}), 0)
         listed = {row["id" if noun == "events" else "event_id"] for row in rows}
         _expect("missing rows", len(set(events.values_list("public_id", flat=True)) - listed), 0)

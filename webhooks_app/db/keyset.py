@@ -73,9 +73,10 @@ def _compare_keys(columns: Sequence[str], key: Key, lookup: str, last_lookup: st
 
 # The owner is compared with a range, and the rows are ordered by both columns. This forces the planner to use
 # the (owner, key) index. With an equality condition, the planner may scan the rows of all owners backward,
-# which is slow if this owner has no recent rows.
+# which is slow if this owner has no recent rows. The range has only one upper bound, because PostgreSQL would
+# start the scan at the wider of two, and would expect so few rows that it might read and sort them all.
 _NEWEST_ROWS_SQL = """SELECT t.{owner}, t.id, t.{key} FROM {table} AS t
-WHERE t.{owner} >= %(owner)s AND t.{owner} <= %(owner)s AND {before_last} AND {only}
+WHERE t.{owner} >= %(owner)s AND {upper_bound} AND {only}
 ORDER BY t.{owner} DESC, t.{key} DESC LIMIT %(count)s"""
 
 
@@ -115,7 +116,7 @@ def fetch_newest_per_owner(
                 table=model._meta.db_table,
                 owner=owner_column,
                 key=key,
-                before_last="TRUE" if last is None else before_last,
+                upper_bound=f"t.{owner_column} <= %(owner)s" if last is None else before_last,
                 only=only or "TRUE",
             )
             column_type = "text" if isinstance(model._meta.get_field(owner_column), CharField) else "bigint"

@@ -18,6 +18,7 @@ from ...db.keyset import InArray, Key, ScanLimiter, skip_other_periods
 from ...db.transactions import db_now
 from ...models import Attempt, Delivery, Endpoint, Event
 from ..access.actor import Actor
+from ..access.visible import MAX_MERGED_OWNERS
 from .newest import limit_delivery_scan, limit_scan_per_endpoint
 from .period_keys import build_delivery_key_filter, find_previous_delivered_event
 from .periods import Period
@@ -91,7 +92,13 @@ class DeliverySelection:
     def select_all(self) -> QuerySet[Delivery]:
         """Return the deliveries, in a form that is efficient for reading all of them."""
         in_period = build_delivery_key_filter(conf.current().DATABASE, self._build_period())
-        return self._filter(in_period, *(Q(event__in=each.rows) for each in self.events if each.ids is None))
+        matches = (Q(event__in=each.rows) for each in self.events if each.ids is None)
+        if not in_period or self.endpoint_id:
+            return self._filter(in_period, *matches)
+        # Given a subquery, the planner expects an average endpoint, and reads all deliveries of a busy one.
+        ids = list(self.endpoints.order_by().values_list("pk", flat=True)[: MAX_MERGED_OWNERS + 1])
+        is_listed = Q(endpoint__in=ids) if len(ids) <= MAX_MERGED_OWNERS else Q()
+        return self._filter(in_period, is_listed, *matches)
 
     def select_page(self) -> QuerySet[Delivery]:
         """Return the deliveries, in a form that is efficient within the bounds of `limit_scan()`."""

@@ -133,7 +133,8 @@ def select_events(
             raise InvalidRequest([("since", message)])
         eligible.prefetch(event_pks)
     events: list[Event] = []
-    for event in rows.order_by("id").defer("body").iterator(chunk_size=MAX_EVENTS + 1):
+    # Ordered by the primary key, the query may read the events of all periods.
+    for event in rows.order_by().defer("body").iterator(chunk_size=MAX_EVENTS + 1):
         if eligible.accepts(event):
             events.append(event)
         if len(events) > MAX_EVENTS:
@@ -147,7 +148,7 @@ def select_events(
                     )
                 ]
             )
-    return events
+    return sorted(events, key=lambda event: event.pk)
 
 
 def list_requested_ids(

@@ -1,0 +1,1 @@
+"""The cost of each operation beside a long history, which is counted instead of timed."""

@@ -175,7 +175,7 @@ def test_event_of_an_earlier_release(deploy: Deploy, consumer: Consumer, persona
         ("looked-up@example.com", False),
         ({"address": "a@example.com", "phone": "123"}, False),
         (True, False),
-        (TOTAL, False),
+        (TOTAL, True),
     ],
 )
 def test_converter_can_only_move_a_permitted_value(

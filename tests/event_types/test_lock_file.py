@@ -103,5 +103,11 @@ def test_file_without_protections_passes(file):
 )
 def test_damaged_file_fails_and_can_be_replaced(file, text):
     file.write_text(text)
-    assert "Write it again" in run("webhooks_schemas", "check", str(file)).fault
-    assert run("webhooks_schemas", "lock", str(file)).code == 0
+    assert "Resolve its merge conflict, or restore it" in run("webhooks_schemas", "check", str(file)).fault
+    result = run("webhooks_schemas", "lock", str(file))
+    assert result.code == 0
+    assert "could not be checked" in result.err
+
+
+def test_first_lock_has_no_warning(file):
+    assert run("webhooks_schemas", "lock", str(file)).err == ""

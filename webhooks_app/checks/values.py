@@ -1,6 +1,7 @@
 """Checks of keys, policies, redaction rules and retired settings."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
@@ -8,10 +9,14 @@ from django.core.checks import CheckMessage
 from .. import conf
 from ..conf.development import is_development
 from ..conf.parsers import is_blank
+from ..core.events.redaction import Redactions, find_unreplaced_fields, is_covered, list_redacted_paths
 from ..core.matching.subscriptions import matches
 from ..core.retries.overrides import get_clamping_warnings
 from ..core.retries.policies import PRESETS
 from .messages import build_message
+
+if TYPE_CHECKING:
+    from ..event_types import EventType
 
 
 def check_master_keys(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -125,6 +130,39 @@ def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
                 yield build_message("W006", text, hint)
 
 
+def check_renamed_redactions(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if not settings.REDACT:
+        return
+    from ..event_types import event_types
+
+    hint = "If it was renamed, add a rule for the new name, and keep the old rule for the stored events."
+    for definition in event_types():
+        find = _find_unredacted_successors if definition.retired else _find_unredacted_renames
+        for text in find(definition, settings.REDACT):
+            yield build_message("W006", f'WEBHOOKS["REDACT"]: {text}.', hint)
+
+
+def _find_unredacted_renames(definition: "EventType", redactions: Redactions) -> Iterator[str]:
+    paths = list_redacted_paths(redactions, definition.name)
+    current_fields = definition.select_fields(paths)
+    for version, schema in definition.previous_schemas.items():
+        old_fields = definition.select_fields(paths, version) if schema else set()
+        for path in find_unreplaced_fields(old_fields, current_fields):
+            yield f"version {version} of {definition.name} has the field {path}, but the current one does not"
+
+
+def _find_unredacted_successors(retired: "EventType", redactions: Redactions) -> Iterator[str]:
+    """Yield a message for each redacted field that no likely successor of a retired type redacts."""
+    from ..event_types import list_active_types
+
+    active_types = list_active_types()
+    twins = [active for active in active_types if active.schema == retired.schema]
+    for path in sorted(retired.select_fields(list_redacted_paths(redactions, retired.name))):
+        names = [active.name for active in twins or active_types if active.select_fields([path])]
+        if names and not any(is_covered(path, list_redacted_paths(redactions, name)) for name in names):
+            yield f"{path} is redacted in the retired type {retired.name}, but not in {', '.join(names[:5])}"
+
+
 CHECKS = (
     check_retired_settings,
     check_blank_names,
@@ -133,4 +171,5 @@ CHECKS = (
     check_clamped_policies,
     check_url_proof,
     check_redaction,
+    check_renamed_redactions,
 )

@@ -11,6 +11,7 @@ from django.utils.module_loading import import_string
 from ..conf import Settings, current
 from ..core.events.payload import Rules, apply_rules, withhold_after_conversion
 from ..core.events.personal import read_personal_fields, remove_personal_fields
+from ..core.events.redaction import select_rules
 from ..core.events.relay import DATA_ENCODING, NO_DATA
 from ..core.events.type_names import url_name
 from ..core.events.versions import SCHEMA_VERSION, PayloadVersion
@@ -18,7 +19,7 @@ from ..core.extensions import UNKNOWN_VERSION
 from ..core.formats import ENVELOPE, FORMATS, Content, Event, FormatOptions, render
 from ..core.json.numbers import loads_exact
 from ..core.json.strict_json import encode
-from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX, matches
+from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
 from ..db.callbacks import savepoint_if_atomic
 from ..db.reconnect import close_broken_connections
 from ..event_types import get_event_type
@@ -86,10 +87,10 @@ def _convert_event(
         _log_missing_converter(source_version, target_version)
         event = _get_filtered_event(event, rules, cache)
     else:
-        # Personal and redacted fields are removed before the conversion, which could rename them. Personal
-        # fields are also removed after it, because it could add them. `rules.only` lists the only fields to
-        # send if the endpoint's payload mode is `snapshot`. That list uses the field names of the endpoint's
-        # version, so it is applied after the conversion.
+        # Personal and redacted fields are removed before the conversion, which could rename them, and again
+        # after it, because it could add them. `rules.only` lists the only fields to send if the endpoint's
+        # payload mode is `snapshot`. That list uses the field names of the endpoint's version, so it is
+        # applied after the conversion.
         event = _get_filtered_event(event, replace(rules, only=None), cache)
         close_broken_connections()
         # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
@@ -101,14 +102,25 @@ def _convert_event(
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data, but it returned None.")
             converted = encode(data)
-        permitted = get_personal_fields(event.type, event.attributes) - rules.without
-        converted = withhold_after_conversion(
-            converted, event.data, withheld=rules.without, permitted=permitted
-        )
-        event = _filter_event(event.with_data(converted), Rules(only=rules.only))
+        is_upgrade = source_version.schema < target_version.schema
+        converted = _withhold_personal_fields(converted, event, rules, is_upgrade=is_upgrade)
+        final_rules = Rules(only=rules.only, redact=rules.redact)
+        event = _filter_event(event.with_data(converted), final_rules, source=event.data)
     if SCHEMA_VERSION in metadata:
         event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
     return event.with_api_version(target_version.api)
+
+
+def _withhold_personal_fields(converted: bytes, source: Event, rules: Rules, *, is_upgrade: bool) -> bytes:
+    """Return a converter's result without the personal values that the endpoint may not receive."""
+    if is_upgrade and rules.without:
+        # An older event can have a value under a name that was never marked, so only an opt-in permits it.
+        opted_in = get_personal_fields(source.type, source.attributes) - rules.without
+        source = _filter_event(source, Rules(only=opted_in))
+    converted, removed_paths = withhold_after_conversion(converted, source.data, rules.without)
+    for path in removed_paths:
+        _log_withheld_value(source.type, path)
+    return converted
 
 
 def _is_unknown_version(event: Event) -> bool:
@@ -128,13 +140,25 @@ def _log_missing_converter(source: PayloadVersion, target: PayloadVersion) -> No
     )
 
 
+@lru_cache(maxsize=1024)
+def _log_withheld_value(event_type: str, path: str) -> None:
+    """Log once for each field."""
+    logger.warning(
+        "The value that PAYLOAD_CONVERTER put in the personal field %s of %s is withheld from webhooks that "
+        'have not opted in. As a placeholder, use None or "". When converting to an earlier version, you can '
+        "also use a value that you emit in a field that is not personal.",
+        path,
+        event_type,
+    )
+
+
 def is_sent_as_stored(event_type: str, attributes: str | None = None) -> bool:
     """Return whether an endpoint with the default format can receive the stored body unchanged."""
     return get_payload_rules(event_type, ENVELOPE, current(), attributes) is NO_RULES
 
 
-def _filter_event(event: Event, rules: Rules) -> Event:
-    """Apply the rules to an event's data.
+def _filter_event(event: Event, rules: Rules, *, source: bytes | None = None) -> Event:
+    """Apply the rules to an event's data. `source` is the converter's input, if the data is its result.
 
     The hash of a redacted value includes the tenant, so equal values of two tenants have different hashes.
     """
@@ -145,7 +169,7 @@ def _filter_event(event: Event, rules: Rules) -> Event:
     if DATA_ENCODING in event.metadata and (rules.without or rules.redact or rules.only is not None):
         return event.with_data(b'""')  # Fields cannot be removed from data that is not JSON.
     data = event.data
-    filtered = apply_rules(data, rules, hash_value)
+    filtered = apply_rules(data, rules, hash_value, source=source)
     return event if filtered is data else event.with_data(filtered)
 
 
@@ -193,11 +217,6 @@ def get_payload_rules(
     return Rules(
         without=frozenset(path for path in personal if f"{event_type}:{path}" not in acknowledged),
         only=options.fields if is_snapshot else None,
-        redact=tuple(
-            rule
-            for pattern, paths in settings.REDACT.items()
-            if matches(pattern, event_type)
-            for rule in paths.items()
-        ),
+        redact=select_rules(settings.REDACT, event_type),
         max_text=settings.MAX_TEXT_BYTES,
     )

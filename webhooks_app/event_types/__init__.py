@@ -16,6 +16,7 @@ from typing import Any
 
 from django.utils.functional import Promise
 
+from ..core.events.redaction import Redactions, list_redacted_paths
 from ..core.events.versions import SCHEMA_VERSION
 from ..core.matching.subscriptions import (
     ALL_EVENTS_PATTERN,
@@ -94,6 +95,16 @@ class EventType:
             _declares(schema, self.previous_sources.get(version), path)
             for version, schema in self.previous_schemas.items()
         )
+
+    def select_fields(self, paths: Collection[str], version: int | None = None) -> set[str]:
+        """Return the paths that a version declares, by default the current one. Without a schema, all."""
+        if version is None or version == self.version:
+            schema = self.schema
+            source = self.schema_source
+        else:
+            schema = self.previous_schemas.get(version)
+            source = self.previous_sources.get(version)
+        return {path for path in paths if not schema or _declares(schema, source, path)}
 
     def find_schema_error(self, data: Any) -> SchemaViolation | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
@@ -300,7 +311,7 @@ def get_required_permissions(patterns: Collection[str]) -> frozenset[str]:
     return frozenset(each.permission for each in match_event_types(patterns) if each.permission)
 
 
-def build_lock_entries() -> dict[str, dict[str, Any]]:
+def build_lock_entries(redactions: Redactions) -> dict[str, dict[str, Any]]:
     """Return the content of a lock file. See `core/schemas/lock.py`."""
     entries = {}
     for definition in event_types():
@@ -311,5 +322,9 @@ def build_lock_entries() -> dict[str, dict[str, Any]]:
             entry["personal"] = sorted(definition.personal)
         if definition.permission:
             entry["permission"] = definition.permission
+        if redacted := definition.select_fields(list_redacted_paths(redactions, definition.name)):
+            entry["redacted"] = sorted(redacted)
+        if definition.retired:
+            entry["retired"] = True
         entries[definition.name] = entry
     return entries

@@ -9,7 +9,7 @@ The path `a.b` matches both the nested field and a key that is literally named "
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from ..json.numbers import ExactEncoder, HashingEncoder, NumberParser, loads_exact
@@ -18,6 +18,8 @@ from .changed_fields import PREVIOUS
 
 # Marks a value that is removed completely.
 _REMOVED: Final = object()
+# The JSON of the scalars that disclose nothing.
+_EMPTY_SCALARS: Final = frozenset({b"null", b'""'})
 
 DROP, HASH = "drop", "hash"
 
@@ -39,10 +41,13 @@ class Rules:
     max_text: int | None = None
 
 
-def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str]) -> bytes:
+def apply_rules(
+    data: bytes, rules: Rules, compute_hash: Callable[[bytes], str], *, source: bytes | None = None
+) -> bytes:
     """Apply the rules to JSON data.
 
     `compute_hash` takes the JSON of a value that is redacted with `HASH`, and returns the replacement string.
+    If a converter has built the data, `source` is its redacted input, whose hashes are not hashed again.
     """
     if not _may_change(data, rules):
         return data
@@ -51,7 +56,11 @@ def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str])
     if isinstance(value, dict) and PREVIOUS in value:
         rules = _extend_to_previous_values(rules)
 
-    def hash_value(item: Any) -> str:
+    hashes = None if source is None else _collect_hashes(source, rules)
+
+    def hash_value(item: Any) -> Any:
+        if hashes is not None and _is_hashed_or_empty(item, hashes):
+            return item
         return compute_hash(
             encode_unchecked(item, HashingEncoder) if parser.found_exact else encode_unchecked(item)
         )
@@ -69,38 +78,60 @@ def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str])
     return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
 
 
-def withhold_after_conversion(
-    converted: bytes, source: bytes, *, withheld: frozenset[str], permitted: frozenset[str]
-) -> bytes:
-    """Remove the `withheld` paths from the JSON data that a converter has built from `source`.
+def _collect_hashes(redacted: bytes, rules: Rules) -> set[bytes]:
+    """Return the JSON of the hashes in data to which the rules have been applied."""
+    hashes: set[bytes] = set()
+    if paths := frozenset(path for path, action in rules.redact if action == HASH):
+        _transform_paths(
+            loads_exact(redacted), _add_previous_paths(paths), lambda item: hashes.update(_iter_scalars(item))
+        )
+    return hashes
 
-    A field stays if it discloses nothing: it is empty, or has only values that `source` has at the
-    `permitted` paths. An opt-in therefore covers a value that the converter has moved to another name.
+
+def _is_hashed_or_empty(value: Any, hashes: set[bytes]) -> bool:
+    scalars = set(_iter_scalars(value)) - _EMPTY_SCALARS
+    return scalars <= hashes if scalars else value in (None, "", [], {})
+
+
+def withhold_after_conversion(
+    converted: bytes, source: bytes, withheld: frozenset[str]
+) -> tuple[bytes, list[str]]:
+    """Remove the `withheld` paths from the JSON data that a converter has built.
+
+    A field stays if it discloses nothing: it is empty, or has only values from `source`, the part of the
+    converter's input that the endpoint may receive. Return the data, and the paths that lost a value.
     """
     if not _may_change(converted, Rules(without=withheld)):
-        return converted
-    harmless = {b"null", b'""'}
+        return converted, []
+    harmless = _EMPTY_SCALARS.union(_iter_scalars(loads_exact(source)))
+    removed = []
 
-    def permit(value: Any) -> None:
-        # Two booleans are too often equal by chance.
-        harmless.update(set(_iter_scalars(value)) - {b"true", b"false"})
+    def withhold(path: str, item: Any) -> Any:
+        if harmless.issuperset(_iter_scalars(item, path.rpartition(".")[2])):
+            return item
+        removed.append(path)
+        return _REMOVED
 
-    def withhold(value: Any) -> Any:
-        return value if harmless.issuperset(_iter_scalars(value)) else _REMOVED
-
-    if permitted:
-        _transform_paths(loads_exact(source), _add_previous_paths(permitted), permit)
-    value = _transform_paths(loads_exact(converted), _add_previous_paths(withheld), withhold)
-    return encode_unchecked(value, ExactEncoder)
+    value = loads_exact(converted)
+    # A field sorts after the object that contains it, which is judged by the values that then remain.
+    for path in sorted(withheld, reverse=True):
+        value = _transform_paths(value, _add_previous_paths(frozenset([path])), partial(withhold, path))
+    return encode_unchecked(value, ExactEncoder), sorted(set(removed))
 
 
-def _iter_scalars(value: Any) -> Iterator[bytes]:
-    """Yield the JSON of each value, at any depth, that is not an object or a list."""
-    if isinstance(value, dict | list):
-        for item in value.values() if isinstance(value, dict) else value:
-            yield from _iter_scalars(item)
+def _iter_scalars(value: Any, name: str = "") -> Iterator[bytes]:
+    """Yield the JSON of each value, at any depth, that is not an object or a list.
+
+    Two booleans are too often equal by chance, so a boolean is followed by the name of its field.
+    """
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from _iter_scalars(item, key)
+    elif isinstance(value, list):
+        for item in value:
+            yield from _iter_scalars(item, name)
     else:
-        yield encode_unchecked(value, ExactEncoder)
+        yield encode_unchecked([value, name] if isinstance(value, bool) else value, ExactEncoder)
 
 
 def _add_previous_paths(paths: frozenset[str]) -> frozenset[str]:

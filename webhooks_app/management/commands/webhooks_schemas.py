@@ -1,13 +1,13 @@
 """`webhooks_schemas`: detect changes to event types that break receivers or expose data."""
 
 from argparse import ArgumentParser
-from contextlib import suppress
 from json import dumps, loads
 from pathlib import Path
 from typing import Any
 
 from django.core.management.base import CommandError
 
+from ... import conf
 from ...core.schemas.lock import LockChanges, LockEntries, compare_with_lock
 from ...event_types import build_lock_entries
 from ..base import AppCommand
@@ -18,7 +18,12 @@ ERROR_HINT = "Revert them, or increase the type's version. Instead of removing a
 EXPOSURE_HEADING = "These changes could expose stored events:"
 EXPOSURE_HINT = (
     "Keep a renamed or removed field in personal, and its schema in previous_schemas. Keep a renamed or "
-    "removed type with retired=True. If the change is intended, accept it with: webhooks_schemas lock"
+    "removed type with retired=True. REDACT needs a rule for both the old and the new name. If the change is "
+    "intended, accept it with: webhooks_schemas lock"
+)
+DAMAGE_HINT = (
+    "Resolve its merge conflict, or restore it from version control. Writing it again with webhooks_schemas "
+    "lock would accept all changes unchecked."
 )
 
 
@@ -40,15 +45,21 @@ class Command(AppCommand):
 
     def handle(self, *args: Any, verb: str, file: Path, **options: Any) -> None:
         """Write or check the lock file."""
-        entries = loads(dumps(build_lock_entries()))
+        entries = loads(dumps(build_lock_entries(conf.load()[0].REDACT)))
         if verb == "lock":
             self._lock(file, entries)
         else:
             self._check(file, entries)
 
     def _lock(self, file: Path, entries: LockEntries) -> None:
-        with suppress(CommandError):  # A missing or damaged file is replaced.
-            changes = _compare(file, _read(file), entries)
+        try:
+            changes = _compare(file, _read(file) if file.exists() else {}, entries)
+        except (CommandError, OSError):
+            self.stderr.write(
+                f"Warning: {file} is damaged, so breaking changes and lost protections could not be checked. "
+                "To check them, restore it from version control and run: webhooks_schemas check"
+            )
+        else:
             for change in changes.exposing:
                 self.stderr.write(f"Warning: {change}. This can expose stored events.")
             self._suggest_pins(changes)
@@ -90,13 +101,11 @@ def _read(file: Path) -> Any:
     except OSError as error:
         raise CommandError(f"{file} cannot be read: {error.strerror}") from None
     except ValueError:
-        raise CommandError(f"{file} is not valid JSON. Write it again with: webhooks_schemas lock") from None
+        raise CommandError(f"{file} is not valid JSON. {DAMAGE_HINT}") from None
 
 
 def _compare(file: Path, locked: Any, entries: LockEntries) -> LockChanges:
     try:
-        return compare_with_lock(locked, entries)
+        return compare_with_lock(locked, entries, conf.load()[0].REDACT)
     except (AttributeError, KeyError, TypeError):
-        raise CommandError(
-            f"{file} is not a schema lock file. Write it again with: webhooks_schemas lock"
-        ) from None
+        raise CommandError(f"{file} is not a schema lock file. {DAMAGE_HINT}") from None

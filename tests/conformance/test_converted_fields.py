@@ -1,0 +1,91 @@
+"""Redaction and personal fields also apply to a converter's result."""
+
+import json
+
+import pytest
+
+from webhooks_app import endpoints, event_type, event_types
+from webhooks_app.destinations import payload
+
+pytestmark = pytest.mark.django_db
+IBAN = "DE89370400440532013000"
+CONVERTERS = []
+
+
+def convert(name, data, source, target):
+    return CONVERTERS[-1](data)
+
+
+@pytest.fixture
+def send(product, consumer, emit, monkeypatch):
+    """Return a function that emits a version to an endpoint that is pinned to version 1."""
+    monkeypatch.setattr(event_types, "_types", {})
+    monkeypatch.setattr(f"{__name__}.CONVERTERS", [])
+    payload._log_withheld_value.cache_clear()
+    endpoints.create(consumer.url, ["order.*"], "acme", api_version="latest")
+
+    def send_version(data, converter=None, *, personal=(), redact=None):
+        event_types._types.clear()
+        event_type("order.paid", version=2 if converter else 1, personal=personal)
+        product(PAYLOAD_CONVERTER=f"{__name__}.convert", REDACT={"order.*": redact} if redact else {})
+        CONVERTERS.append(converter)
+        emit(data)
+        return json.loads(consumer.requests[-1].body)["data"]
+
+    return send_version
+
+
+def rename(value):
+    if isinstance(value, list):
+        return [rename(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    return {name.replace("bank", "iban"): rename(item) for name, item in value.items()}
+
+
+@pytest.mark.parametrize("action", ["drop", "hash"])
+@pytest.mark.parametrize("has_new_rule", [False, True])
+@pytest.mark.parametrize(
+    ("path", "data"),
+    [
+        ("bank", {"n": 1, "bank": IBAN}),
+        ("bank", {"bank": {"number": IBAN, "limit": 1.5}}),
+        ("bank", {"bank": {IBAN: None}}),
+        ("bank", {"bank": False}),
+        ("bank", {"bank": "new", "_previous": {"bank": IBAN}}),
+        ("payers.bank", {"payers": [{"bank": IBAN}, {"bank": 7}]}),
+    ],
+)
+def test_converted_event_is_redacted_like_an_old_one(send, action, has_new_rule, path, data):
+    redact = {path.replace("bank", "iban"): action} | ({path: action} if has_new_rule else {})
+    expected = send(rename(data), redact=redact)
+    assert IBAN not in str(expected)
+    assert send(data, rename, redact=redact) == expected
+
+
+@pytest.mark.parametrize("wrap", [lambda value: [value], lambda value: {"number": value, "bic": None}])
+def test_hash_in_a_new_structure_is_not_hashed_again(send, wrap):
+    redact = {"iban": "hash", "bank": "hash"}
+    hashed = send({"iban": IBAN}, redact=redact)["iban"]
+    converted = send({"bank": IBAN}, lambda data: {"iban": wrap(data["bank"])}, redact=redact)
+    assert converted == {"iban": wrap(hashed)}
+    assert IBAN not in str(send({"bank": "1"}, lambda data: {"iban": [data["bank"], IBAN]}, redact=redact))
+
+
+@pytest.mark.parametrize("value", [7, "7", 1.5, [7, 8], {"id": 7, "is_company": True}])
+def test_value_from_the_filtered_input_stays(send, caplog, value):
+    data = {"customer": {"name": "Ann"}, "customer_id": value}
+    converted = send(data, lambda data: {"customer": data["customer_id"]}, personal=["customer"])
+    assert converted == {"customer": value}
+    assert "PAYLOAD_CONVERTER" not in caplog.text
+
+
+@pytest.mark.parametrize("value", ["Ann", "hidden@example.com", True, {"id": 7, "is_minor": True}])
+def test_other_value_is_removed_and_logged_once(send, caplog, value):
+    data = {"customer": "Ann", "id": 7, "is_gift": True}
+    for _ in range(2):
+        assert send(data, lambda data: {"customer": value}, personal=["customer"]) == {}
+    [message] = [message for message in caplog.messages if "PAYLOAD_CONVERTER" in message]
+    assert "customer of order.paid" in message
+    assert "placeholder" in message
+    assert "Ann" not in message

@@ -1,0 +1,98 @@
+"""The lock file and a system check notice a redacted field or type whose new name has no rule."""
+
+import json
+
+import pytest
+
+from tests.support.commands import run
+from tests.support.schemas import STRING, record
+from webhooks_app import conf, event_type, event_types
+from webhooks_app.checks import values
+
+IBAN = record(id=STRING, iban=STRING)
+BANK = record(id=STRING, bank=STRING)
+OLD = {"a.sent": {"schema": IBAN}}
+RETIRED = {"a.sent": {"schema": IBAN, "retired": True}}
+NEW_FIELD = {"a.sent": {"schema": BANK, "version": 2, "previous_schemas": {1: IBAN}}}
+NESTED = {"a.sent": NEW_FIELD["a.sent"] | {"schema": record(payer=IBAN)}}
+NEW_TYPE = RETIRED | {"b.sent": {"schema": IBAN}}
+# Another type has the same field and rule throughout.
+OTHER = {"other": {"schema": record(iban=STRING)}}
+
+
+@pytest.fixture
+def deploy(settings):
+    def register(types, rules):
+        event_types._types.clear()
+        for name, options in (OTHER | types).items():
+            event_type(name, **options)
+        redact = {name: dict.fromkeys(paths.split(), "drop") for name, paths in rules.items()}
+        settings.WEBHOOKS = {**settings.WEBHOOKS, "REDACT": {"other": {"iban": "hash"}, **redact}}
+
+    return register
+
+
+@pytest.fixture
+def file(deploy, tmp_path):
+    deploy(OLD, {"a.sent": "iban"})
+    path = tmp_path / "lock.json"
+    run("webhooks_schemas", "lock", str(path))
+    return path
+
+
+def list_warnings():
+    messages = [message for check in values.CHECKS for message in check(conf.current())]
+    return [message.msg for message in messages if message.id.endswith("W006")]
+
+
+@pytest.mark.parametrize(
+    ("types", "rules", "is_warned"),
+    [
+        (NEW_FIELD, {"a.sent": "iban"}, True),
+        (NEW_FIELD, {"*": "iban"}, True),
+        (NEW_FIELD, {"a.sent": "iban id"}, True),
+        (NESTED, {"a.sent": "iban"}, True),
+        (NEW_TYPE, {"a.sent": "iban"}, True),
+        (NEW_TYPE, {"a.*": "iban"}, True),
+        # Only the lock file knows these.
+        (OLD, {}, False),
+        (NEW_FIELD, {"a.sent": "bank"}, False),
+        (OLD | {"b.sent": {"schema": IBAN}}, {"a.sent": "iban"}, False),
+        (RETIRED | {"b.sent": {"schema": BANK}}, {"a.sent": "iban"}, False),
+        (RETIRED | {"b.sent": {}}, {"a.sent": "iban"}, False),
+    ],
+)
+def test_lost_redaction_fails_until_it_is_accepted(deploy, file, types, rules, is_warned):
+    deploy(types, rules)
+    assert any("iban" in text for text in list_warnings()) is is_warned
+    result = run("webhooks_schemas", "check", str(file))
+    assert result.code == 1
+    assert "iban" in result.fault
+    assert "iban" in run("webhooks_schemas", "lock", str(file)).err
+    assert run("webhooks_schemas", "check", str(file)).out == "No breaking changes found.\n"
+
+
+@pytest.mark.parametrize(
+    ("types", "rules"),
+    [
+        (OLD, {"*": "iban"}),
+        (RETIRED, {"a.sent": "iban"}),
+        (OLD | {"b.sent": {"schema": BANK}, "c.sent": {}}, {"a.sent": "iban"}),
+        (NEW_FIELD, {"a.sent": "iban bank"}),
+        (NESTED, {"a.sent": "iban payer.iban"}),
+        (NESTED, {"a.sent": "iban payer"}),
+        (NEW_TYPE, {"*": "iban"}),
+        (NEW_TYPE | {"c.sent": {}}, {"a.sent": "iban", "b.sent": "iban"}),
+        (RETIRED | {"b.sent": {"schema": BANK}}, {"a.sent": "iban", "b.sent": "bank"}),
+    ],
+)
+def test_rules_for_both_names_pass(deploy, file, types, rules):
+    deploy(types, rules)
+    assert list_warnings() == []
+    assert run("webhooks_schemas", "check", str(file)).code == 0
+
+
+def test_file_of_an_earlier_release_passes(deploy, file):
+    file.write_text(json.dumps({"a.sent": {"version": 1, "schema": IBAN}}))
+    deploy(NEW_FIELD, {"a.sent": "iban"})
+    assert run("webhooks_schemas", "check", str(file)).code == 0

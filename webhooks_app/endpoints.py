@@ -340,22 +340,26 @@ def update(
     return get(updated.endpoint, actor=actor)
 
 
-def pin(endpoint: EndpointRef, event_type: str, version: int, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
+def pin(
+    endpoint: EndpointRef, event_type: str, version: int, *, only: bool = False, actor: Actor = SYSTEM_ACTOR
+) -> Endpoint:
     """Keep an endpoint on a version of an event type, and on its present versions of all other types.
+
+    With `only`, the other types and the API version are not pinned, unless they already are.
 
     Raises:
         InvalidRequest: The type or version is unknown, or an earlier version lacks PAYLOAD_CONVERTER.
         PermissionDenied: The actor is not an operator.
     """
-    pins.pin_endpoint(actor, get(endpoint, actor=actor), event_type, version)
+    pins.pin_endpoint(actor, get(endpoint, actor=actor), event_type, version, only=only)
     return get(endpoint, actor=actor)
 
 
 def pin_subscribers(
-    event_type: str, version: int, *, dry_run: bool = False, actor: Actor = SYSTEM_ACTOR
+    event_type: str, version: int, *, only: bool = False, dry_run: bool = False, actor: Actor = SYSTEM_ACTOR
 ) -> PinResult:
     """Like `pin()`, for the type's subscribers in all tenants. Individual and older pins are kept."""
-    return pins.pin_subscribers(actor, event_type, version, dry_run=dry_run)
+    return pins.pin_subscribers(actor, event_type, version, only=only, dry_run=dry_run)
 
 
 def delete(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> None:

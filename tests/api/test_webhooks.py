@@ -47,6 +47,7 @@ def test_create_with_required_fields(mine: Api) -> None:
         "external_id": None,
         "metadata": {},
         "api_version": None,
+        "event_versions": {},
         "description": "",
         "policy": "standard",
         "policy_overrides": {},

@@ -3,15 +3,22 @@
 import json
 import re
 from datetime import timedelta
+from io import StringIO
 
 import pytest
+from django.core.management import call_command
 
 from tests.conformance.driving import let_due
+from tests.support.actions.builders import OPERATOR
 from tests.support.commands import confirm, run
 from tests.support.net.servers import reply
 from tests.support.pipeline.driving import tick
+from tests.support.pipeline.pulling import make_api
+from tests.support.schemas import STRING, record
 from webhooks_app import Actor, endpoints, event_type, event_types
+from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints import pins
+from webhooks_app.core.events.versions import PINNED_TYPES, read_pinned_versions
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.models import AuditEntry
 from webhooks_app.ops.doctor import versions
@@ -260,3 +267,150 @@ def test_doctor_advice_spares_subscribers_of_the_new_version(deploy, create, emi
     [command] = re.findall(r"webhooks_pin .+? --to 1", finding.fix)
     assert run(*command.replace("WHK", endpoint.public_id).split(), "--yes").code == 0
     assert (read_pin(endpoint), read_pin(newcomer)) == ((1, 1), None)
+
+
+def read_versions(endpoint):
+    """Return the versions of order.paid and order.sent that the REST API shows."""
+    shown = make_api().get(f"/webhooks/{endpoint.public_id}").json()["event_versions"]
+    return shown.get("order.paid", 1), shown.get("order.sent", 1)
+
+
+@pytest.mark.parametrize("target", ["--all", "one"])
+@pytest.mark.parametrize(
+    "edit", [{"description": "New"}, {"method": "PUT", "source": "/a", "api_version": None}]
+)
+def test_one_type_is_pinned_alone(deploy, create, consumer, emit, target, edit):
+    endpoint = create()
+    confirm(run("webhooks_pin", endpoint.public_id if target == "one" else target, *PIN_ALL[2:], "--only"))
+    deploy(paid=2, sent=2, API_VERSION="2027-01-01")
+    assert endpoints.update(endpoint, **edit).api_version is None
+    emit({"shape": 2})
+    emit({"shape": 2}, type="order.sent")
+    assert tuple(read_shapes(consumer)) == read_versions(endpoint) == (1, 2)
+    assert {json.loads(request.body)["api_version"] for request in consumer.requests} == {"2027-01-01"}
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (lambda endpoint: None, (1, 3)),
+        (lambda endpoint: endpoints.pin(endpoint, "order.paid", 2, only=True), (2, 3)),
+        (lambda endpoint: endpoints.pin(endpoint, "order.paid", 1), (1, 2)),
+        (lambda endpoint: endpoints.pin_subscribers("order.paid", 1), (1, 2)),
+        (lambda endpoint: endpoints.pin_subscribers("order.sent", 1), (1, 1)),
+        (lambda endpoint: endpoints.pin_subscribers("order.sent", 1, only=True), (1, 1)),
+        (lambda endpoint: endpoints.update(endpoint, api_version="latest"), (2, 2)),
+        (lambda endpoint: endpoints.update(endpoint, payload_mode="snapshot", fields=["shape"]), (1, 2)),
+    ],
+)
+def test_pin_of_one_type_is_changed(deploy, create, change, expected):
+    endpoint = endpoints.pin(create(), "order.paid", 1, only=True)
+    deploy(paid=2, sent=2)
+    change(endpoint)
+    deploy(paid=3, sent=3)
+    assert read_versions(endpoint) == expected
+
+
+def test_only_keeps_other_pins(deploy, create):
+    complete = create(api_version="latest")
+    deploy(paid=2, sent=2)
+    individual = endpoints.pin(create(), "order.paid", 2, only=True)
+    endpoints.pin(complete, "order.paid", 2, only=True)
+    endpoints.pin_subscribers("order.sent", 1, only=True)
+    assert endpoints.pin_subscribers("order.paid", 1, only=True).pinned == []
+    assert read_versions(complete) == read_versions(individual) == (2, 1)
+    assert endpoints.get(complete).api_version == "2026-10-01"
+
+
+def test_release_that_ignores_the_pinned_types_reads_the_same_versions(deploy, create):
+    deploy(paid=3, sent=2)
+    entry = endpoints.pin(create(), "order.paid", 2, only=True).formats[0]
+    del entry[PINNED_TYPES]
+    pinned = read_pinned_versions(entry, pins_snapshots=True)
+    assert pinned.get("order.paid") == pinned.get("order.sent") == ("2026-10-01", 2)
+
+
+def test_doctor_still_reports_the_other_type(deploy, create, emit):
+    create()
+    emit(type="order.sent")
+    deploy(paid=2, sent=2)
+    endpoints.pin_subscribers("order.paid", 1, only=True)
+    [finding] = versions.check_unpinned_subscribers()
+    assert "order.sent" in finding.message
+
+
+@pytest.mark.parametrize("only", [False, True])
+def test_subscribing_at_an_earlier_version_gives_a_warning(deploy, create, only):
+    endpoint = endpoints.pin(create(["order.paid"]), "order.paid", 1, only=only)
+    deploy(sent=2)
+    response = make_api().patch(f"/webhooks/{endpoint.public_id}", {"events": ["order.*"]})
+    warning = 'This endpoint receives version 1 of "order.sent", but the catalog shows version 2.'
+    assert response.json()["warnings"] == ([] if only else [warning])
+
+
+def test_type_can_be_repeated(deploy, create):
+    paid, sent = (create([name]) for name in ("order.paid", "order.sent"))
+    deploy(paid=2, sent=2)
+    assert "not a registered" in run(*PIN_ALL, "--type", "order.snet", "--yes").fault
+    assert "once for each version" in run(*PIN_ALL, "--type", "order.sent", "--to", "2", "--yes").fault
+    assert read_pin(paid) is None
+    confirm(run(*PIN_ALL, "--type", "order.sent"))
+    assert (read_pin(paid), read_pin(sent)) == ((1, 2), (2, 1))
+    call_command("webhooks_pin", paid.public_id, type="order.paid", to=2, yes=True, stdout=StringIO())
+    assert read_pin(paid) == (2, 2)
+
+
+def test_old_version_is_ended(deploy, create, consumer, emit, clock):
+    old = [create(api_version="latest"), create(["order.sent"], api_version="latest")]
+    old.append(endpoints.pin(create(tenant="globex"), "order.paid", 1, only=True))
+    deploy(paid=3, sent=2)
+    newest = create(tenant="globex", api_version="latest")
+    unpinned = create(tenant="globex")
+    consumer.answer(reply("500 Oops"))
+    emit({"shape": 3})
+    clock.advance(seconds=1)
+    [finding] = versions.check_ended_versions()
+    assert "version 1 of order.paid, which is not registered: 2," in finding.message
+    preview = run(*PIN_ALL[:-1], "2", "--upgrade")
+    assert re.findall(r"whk_\w+", preview.out) == [endpoint.public_id for endpoint in old]
+    assert read_pin(old[0]) == (1, 1)
+    confirm(preview)
+    assert [read_pin(endpoint) for endpoint in (*old[:2], newest, unpinned)] == [(2, 1), (2, 1), (3, 2), None]
+    assert endpoints.get(old[2]).api_version is None
+    let_due(clock)
+    emit({"shape": 3})
+    assert read_shapes(consumer) == [1, 1, 2]
+    run(*PIN_ALL[:-1], "3", "--upgrade", "--yes")
+    assert list(versions.check_ended_versions()) == []
+    assert "requires --all" in run("webhooks_pin", newest.public_id, *PIN_ALL[2:], "--upgrade").fault
+
+
+def test_upgrade_warns_about_settings_that_name_an_old_field(deploy, create):
+    deploy()
+    filtered = create(api_version="latest", filter={"$not": {"data._previous.total": "1"}})
+    create(api_version="latest", filter={"$or": [{"data.total": "1"}, {"data.amount": "1"}]})
+    snapshot = create(payload_mode="snapshot", fields=["id", "total"])
+    create(["order.paid"], payload_mode="snapshot", fields=["id"], filter={"data.id": "1"})
+    event_types._types.clear()
+    previous = {1: record(id=STRING, total=STRING)}
+    event_type("order.paid", version=2, schema=record(id=STRING, amount=STRING), previous_schemas=previous)
+    event_type("order.sent", schema=previous[1])
+    output = run(*PIN_ALL[:-1], "2", "--upgrade").out
+    assert re.findall(r"Warning for (\w+): .*total", output) == [filtered.public_id, snapshot.public_id]
+    assert output.count("Warning") == 2
+
+
+def test_version_without_a_schema_has_no_url(deploy, create, consumer, emit):
+    create(format="cloudevents", api_version="latest")
+    deploy(paid=2, SITE_URL="https://www.example.com")
+    emit()
+    assert "dataschema" not in json.loads(consumer.requests[0].body)
+
+
+@pytest.mark.parametrize("only", [False, True])
+def test_missing_example_is_not_converted(deploy, create, consumer, only):
+    endpoint = endpoints.pin(create(), "order.paid", 1, only=only)
+    deploy(paid=2, API_VERSION="2027-01-01")
+    send_test(OPERATOR, endpoint, event_type="order.paid")
+    body = json.loads(consumer.requests[0].body)
+    assert (body["data"], body["api_version"]) == ({}, "2027-01-01" if only else "2026-10-01")

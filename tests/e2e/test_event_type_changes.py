@@ -2,66 +2,17 @@
 
 import json
 import shlex
-import subprocess
-import sys
 
 import pytest
 
-from tests.e2e.processes import ROOT
 from tests.support.manual import find_example
-from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import endpoints
 
-from .run_command import RunCommand
+from .project_releases import PAGE, Release, stop
 
-PAGE = "howto/event-types.md"
-SETTINGS = "from tests.e2e.settings import *\nINSTALLED_APPS.append('shop')\n"
-EMIT = """from django.db import transaction
-from webhooks_app import emit
-with transaction.atomic(using="e2e"):
-    emit("order.paid", {data}, tenant="t")"""
 EMAIL = "buyer@example.com"
 V1 = {"order_id": 7, "total": "12.50"}
 V2 = {"order_id": 7, "amount": "12.50"}
-
-
-class Release:
-    """A version of the project's code, which runs in processes of its own."""
-
-    def __init__(self, stage, name, *examples):
-        self.stage = stage
-        self.folder = stage.folder / name
-        self.environment = {"PYTHONPATH": str(self.folder), "DJANGO_SETTINGS_MODULE": "settings"}
-        for text in examples:
-            find_example(PAGE, text).write(self.folder)
-        settings = self.folder / "settings.py"
-        settings.write_text(SETTINGS + (settings.read_text() if settings.exists() else ""))
-
-    def manage(self, *arguments, status=0):
-        result = subprocess.run(
-            [sys.executable, "-m", "tests.e2e.manage", *arguments],
-            cwd=ROOT,
-            env=self.stage.choice.environment() | self.environment,
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_SECONDS,
-            check=False,
-        )
-        output = result.stdout + result.stderr
-        assert status in (None, result.returncode), output
-        return output
-
-    def schemas(self, verb, **options):
-        return self.manage("webhooks_schemas", verb, str(self.stage.folder / "lock.json"), **options)
-
-    def emit(self, data):
-        return self.manage("shell", "-c", EMIT.format(data=data))
-
-    def start_worker(self):
-        worker = RunCommand(self.stage.folder, self.stage.choice, environment=self.environment)
-        self.stage.keep(worker)
-        self.stage.workers.append(worker)
-        return worker.start()
 
 
 @pytest.fixture
@@ -76,11 +27,6 @@ def read_data(stage, name):
     return [json.loads(post.body)["data"] for post in stage.receiver.at(name)]
 
 
-def stop(worker):
-    worker.terminate()
-    assert worker.wait(TIMEOUT_SECONDS) == 0
-
-
 @pytest.mark.parametrize("is_worker_first", [True, False])
 def test_change_a_payload(stage, old, is_worker_first):
     stage.endpoint("existing")
@@ -88,10 +34,10 @@ def test_change_a_payload(stage, old, is_worker_first):
     old_worker = old.start_worker()
 
     new = Release(stage, "new", "OrderPaidV2", "def convert", "PAYLOAD_CONVERTER")
-    command = shlex.split(find_example(PAGE, "webhooks_pin").source)[2:]
+    command = shlex.split(find_example(PAGE, "--to 1 --only").source)[2:]
     assert shlex.join(command[:-1]) in new.schemas("check")
     new.schemas("lock")
-    old.manage(*command)
+    new.manage(*command)
     stage.endpoint("later")
     if is_worker_first:
         stop(old_worker)

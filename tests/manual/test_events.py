@@ -95,9 +95,23 @@ def test_converter_keeps_a_pinned_endpoint_on_its_version(order_paid, run_exampl
     assert deliver() == [("order.paid", {"order_id": 7, "amount": "12.50"})]
     emit_for("pinned", data=data)
     assert deliver() == [("order.paid", {"order_id": 7, "total": "12.50"})]
-    endpoints.update(pinned, acknowledged_fields=["order.paid:email", "order.paid:contact"])
+    example = run_example("howto/event-types.md", "def copy_opt_ins")
+    example.copy_opt_ins({"order.paid:email": "order.paid:contact"})
     emit_for("pinned", data=data)
     assert deliver() == [("order.paid", PAID)]
+
+
+@pytest.mark.parametrize("pattern", ["order.paid", "order.*", "*"])
+def test_subscribers_get_a_renamed_type_with_their_opt_ins(order_paid, run_example, deliver, pattern):
+    endpoint = EndpointFactory(tenant_id="acme", events=[pattern])
+    endpoints.update(endpoint, payload_mode="fat", acknowledged_fields=["order.paid:email"])
+    EndpointFactory(tenant_id="acme", events=["user.*"])
+    event_types._types.clear()
+    event_type("order.paid", personal=["email"], retired=True)
+    event_type("order.settled", personal=["email"])
+    run_example("howto/event-types.md", "def add_new_name").add_new_name("order.paid", "order.settled")
+    emit_for("acme", type="order.settled", data=PAID)
+    assert deliver() == [("order.settled", PAID)]
 
 
 def test_endpoint_receives_a_personal_field_after_opting_in(order_paid, run_example, deliver):

@@ -17,7 +17,7 @@ from tests.support.brokers.pubsub import TOPIC_URL, make_key_file
 from tests.support.databases import ALIAS, APP, Database
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
-from webhooks_app import broadcast, endpoints
+from webhooks_app import broadcast, endpoints, event_type
 from webhooks_app.destinations import Broker
 from webhooks_app.migrations._in_use import FINDERS, Tables
 from webhooks_app.models import Endpoint, InboundEvent, OutboxEntry, Tenant
@@ -103,6 +103,14 @@ def test_rollback_names_everything_that_the_release_would_lose(project: None):
     message = read_refusal("0007")
     assert_reported(message, {**since_0_2, **since_0_3, "Inbound events": "evt_waiting"})
     assert not {plain, deleted, changed_back} & set(re.findall(r"whk_\w+", message))
+
+
+def test_pin_of_one_type_stops_a_rollback(project: None):
+    event_type("order.paid")
+    complete = endpoints.pin(create(), "order.paid", 1, only=True)
+    endpoints.pin(complete, "order.paid", 1)
+    single = endpoints.pin(create(), "order.paid", 1, only=True)
+    assert re.findall(r"whk_\w+", read_refusal("0053")) == [single.public_id]
 
 
 def test_format_that_0_3_lacks_stops_a_rollback(project: None):

@@ -101,7 +101,8 @@ def test_registered_types_describe_the_real_events(db, settings):
         validator = Draft202012Validator(definition.schema)
         validator.validate(json.loads(bytes(entry.body))["data"])
         assert not validator.is_valid({"id": "one"})
-        assert definition.example == {"id": 1, "name": "example", "permissions": [1]}
+        previous = {"_previous": {"name": "example"}} if entry.type == "group.updated" else {}
+        assert definition.example == {"id": 1, "name": "example", "permissions": [1], **previous}
         assert definition.declares("_previous") == (entry.type == "group.updated")
 
 

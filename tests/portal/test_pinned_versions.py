@@ -45,3 +45,13 @@ def test_only_the_version_field_changes_the_pin(editor, endpoint, change, versio
     endpoints.pin(endpoint, "order.paid", 2)
     pinned = editor.save(**change).pinned_versions
     assert (pinned and pinned.get("order.paid").schema) == version
+
+
+@pytest.mark.parametrize("change", [{"description": "Changed"}, {"format": "raw"}])
+def test_pin_of_one_type_is_shown_and_kept(editor, endpoint, change):
+    endpoints.pin(endpoint, "order.paid", 2, only=True)
+    url = editor.url.replace("settings/", "?period=24h").removesuffix("?tab=settings")
+    assert "envelope Event versions order.paid: version 2 of 3" in text_of(editor.client.get(url))
+    assert "Always use the newest version" not in editor.client.get(editor.url).text
+    pinned = editor.save(**change).pinned_versions
+    assert (pinned.types, pinned.get("order.paid").schema) == ({"order.paid"}, 2)

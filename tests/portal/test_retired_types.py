@@ -12,6 +12,7 @@ from webhooks_app import Actor, emit, endpoints, event_type, event_types
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.agents import mcp
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
+from webhooks_app.ops.doctor import CHECKS
 
 from .editing import URL, configure, create, editor, portal
 
@@ -62,6 +63,23 @@ def test_links_to_a_retired_type_keep_working(client):
 
 def test_staff_see_retired_types(admin_client):
     assert "order.placed (retired)" in text_of(admin_client.get(f"{list_url('endpoint')}event-types/"))
+
+
+@pytest.mark.parametrize("pattern", ["order.placed", "message.*", "order.*", "unknown.*"])
+def test_admin_and_doctor_list_retired_subscriptions(admin_client, pattern):
+    only = create(events=[pattern])
+    mixed = create(events=[pattern, "ping"])
+    endpoints.delete(create(events=[pattern]))
+    create(events=[])
+    create(events=["*"])
+    is_retired = pattern in ("order.placed", "message.*")
+    page = text_of(admin_client.get(list_url("endpoint")))
+    assert page.count(f"Subscribes to {pattern} (retired)") == 2 * is_retired
+    expected = [
+        f"endpoints that subscribe only to retired types: 1, including {only.public_id}",
+        f"endpoints that subscribe to the retired {pattern} and other types: 1, including {mixed.public_id}",
+    ]
+    assert [finding.message for finding in dict(CHECKS)["retired types"]()] == expected * is_retired
 
 
 def test_subscription_is_marked_and_stays_editable(editor):

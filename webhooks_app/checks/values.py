@@ -9,7 +9,8 @@ from django.core.checks import CheckMessage
 from .. import conf
 from ..conf.development import is_development
 from ..conf.parsers import is_blank
-from ..core.events.redaction import Redactions, find_unreplaced_fields, is_covered, list_redacted_paths
+from ..core.events.field_names import find_unreplaced_fields, is_covered
+from ..core.events.redaction import Redactions, list_redacted_paths
 from ..core.matching.subscriptions import matches
 from ..core.retries.overrides import get_clamping_warnings
 from ..core.retries.policies import PRESETS

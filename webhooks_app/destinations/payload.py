@@ -60,9 +60,17 @@ def get_visible_event(
 ) -> Event:
     """Return the event with only the data that an endpoint may receive, in the version that it expects."""
     rules = get_payload_rules(event_type, options, current(), event.attributes)
-    if options.pinned is not None:
-        return _convert_event(event, options.pinned.get(event_type), rules, cache)
+    if target_version := get_pinned_version(event_type, event, options):
+        return _convert_event(event, target_version, rules, cache)
     return _get_filtered_event(event, rules, cache)
+
+
+def get_pinned_version(event_type: str, event: Event, options: FormatOptions) -> PayloadVersion | None:
+    """Return the version in which an endpoint expects an event, or None if the type is not pinned."""
+    if options.pinned is None or not options.pinned.covers(event_type):
+        return None
+    unpinned = PayloadVersion(event.api_version, event.metadata.get(SCHEMA_VERSION, 1))
+    return options.pinned.resolve(event_type, unpinned)
 
 
 def _get_filtered_event(event: Event, rules: Rules, cache: dict[Rules, Event]) -> Event:
@@ -180,6 +188,8 @@ def get_schema_url(event_type: str, version: int | None = None) -> str:
     """
     definition, site = get_event_type(event_type), current().SITE_URL
     if definition is None or definition.schema is None or site is None or not _get_schema_prefix():
+        return ""
+    if version is not None and definition.lacks_schema(version):
         return ""
     suffix = "" if version is None else f"@v{version}"
     return f"{site}{_get_schema_prefix()}{url_name(definition.name)}{suffix}.json"

@@ -17,7 +17,7 @@ from typing import Any
 from django.utils.functional import Promise
 
 from ..core.events.redaction import Redactions, list_redacted_paths
-from ..core.events.versions import SCHEMA_VERSION
+from ..core.events.versions import SCHEMA_VERSION, PinnedVersions
 from ..core.matching.subscriptions import (
     ALL_EVENTS_PATTERN,
     EVENT_TYPE,
@@ -95,6 +95,14 @@ class EventType:
             _declares(schema, self.previous_sources.get(version), path)
             for version, schema in self.previous_schemas.items()
         )
+
+    def get_sent_version(self, pinned: PinnedVersions | None) -> int:
+        """Return the version in which an endpoint with this pin receives new events."""
+        return pinned.get(self.name).schema if pinned and pinned.covers(self.name) else self.version
+
+    def lacks_schema(self, version: int) -> bool:
+        """Return whether the type has a schema, but none for this earlier version."""
+        return self.schema is not None and version < self.version and version not in self.previous_schemas
 
     def select_fields(self, paths: Collection[str], version: int | None = None) -> set[str]:
         """Return the paths that a version declares, by default the current one. Without a schema, all."""
@@ -265,6 +273,14 @@ def list_active_types() -> tuple[EventType, ...]:
 def is_retired(name: str) -> bool:
     """Return whether an event type is registered as retired."""
     return name in _types and _types[name].retired
+
+
+def matches_only_retired(pattern: str) -> bool:
+    """Return whether a subscription names a retired type, or a prefix whose registered types are retired."""
+    if pattern == ALL_EVENTS_PATTERN or not pattern.endswith(WILDCARDS):
+        return is_retired(pattern)
+    definitions = match_event_types([pattern])
+    return bool(definitions) and all(definition.retired for definition in definitions)
 
 
 def warn_if_retired(name: str) -> None:

@@ -105,6 +105,12 @@ def _add_schema(
         ) from error
     example = build_example(normalize(schema))
     if has_previous:
+        if isinstance(example, dict) and example:
+            properties = schema.get("properties", {})
+            changed = min(
+                example, key=lambda name: bool(properties.get(name, {}).get("readOnly")) or name == "id"
+            )
+            example[PREVIOUS] = {changed: example[changed]}
         previous = {"type": "object", "description": "The previous values of the changed fields."}
         schema["properties"] = {**schema.get("properties", {}), PREVIOUS: previous}
     validator = compile_schema(definition.name, schema)

@@ -15,7 +15,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from .. import conf
-from ..core.events.versions import PinnedVersions, read_pinned_versions
+from ..core.events.versions import PINNED_TYPES, PinnedVersions, read_pinned_versions
 from ..core.json import stored_json
 from ..core.secrets.encryption import EncryptionError
 from ..core.secrets.references import is_stored_reference
@@ -306,6 +306,12 @@ def _find_tenant_rates(tables: Tables) -> Iterator[Use]:
     yield Use("Tenants with their own rate limit", [pk for pk, rate in rates if rate is not None])
 
 
+def _find_pinned_types(tables: Tables) -> Iterator[Use]:
+    """Version 0.9.0 would also keep these endpoints on earlier versions of the API and of the other types."""
+    ids = tables.find_endpoints("formats", lambda value: PINNED_TYPES in _read_current_format(value))
+    yield Use("Endpoints that are pinned for single types (run webhooks_pin again without --only)", ids)
+
+
 COLUMN_TESTS: Final[Mapping[str, tuple[str, Callable[[Any], object]]]] = {
     "formats": ("a `format` or `payload_mode` other than the default", _has_format_options),
     "pull_token_sha256": ("a pull token", bool),
@@ -328,4 +334,5 @@ FINDERS: Final[Mapping[str, Callable[[Tables], Iterator[Use]]]] = {
     "0045_delays": _find_delayed_events,
     "0048_repair_jobs": _find_unknown_to_0_5,
     "0052_tenant_rates": _find_tenant_rates,
+    "0054_outbox_by_transaction": _find_pinned_types,
 }

@@ -212,7 +212,7 @@ class Endpoint(TolerantJsonModel):
     def api_version(self) -> str | None:
         """The API version that the endpoint is pinned to, or None if it follows the current one."""
         pinned = self.pinned_versions
-        return pinned.api if pinned else None
+        return pinned.api if pinned and pinned.types is None else None
 
     @property
     def pinned_versions(self) -> PinnedVersions | None:

@@ -23,7 +23,7 @@ from ..core.states import AttemptResult
 from ..core.text.untrusted import escape_unprintable
 from ..destinations.kinds import is_signed
 from ..destinations.policy import get_endpoint_policy
-from ..event_types import is_retired, match_event_types
+from ..event_types import match_event_types, matches_only_retired
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
 from ..ops.holds import DISABLED, is_active
@@ -249,14 +249,14 @@ def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
     """Return the endpoint's pin, and its version of each subscribed type that has several."""
     pinned = endpoint.pinned_versions
     summary = {}
-    if pinned:
+    if endpoint.api_version is not None:
         summary[gettext("Payload version")] = gettext("Pinned to {version}").format(
-            version=isolate_bidi(pinned.api)
+            version=isolate_bidi(endpoint.api_version)
         )
     versions = [
         gettext("{name}: version {version} of {newest}").format(
             name=isolate_bidi(definition.name),
-            version=pinned.get(definition.name).schema if pinned else definition.version,
+            version=definition.get_sent_version(pinned),
             newest=definition.version,
         )
         for definition in match_event_types(endpoint.events)
@@ -271,7 +271,7 @@ def summarize_event_types(events: Sequence[str]) -> str:
     """Return a list of subscribed event types as text, abbreviated if it is long."""
     if ALL_EVENTS_PATTERN in events:
         return gettext("All event types")
-    retired_first = sorted(events, key=is_retired, reverse=True)
+    retired_first = sorted(events, key=matches_only_retired, reverse=True)
     listed = ", ".join(map(_label_event_type, retired_first[:MAX_LISTED_TYPES]))
     if len(events) > MAX_LISTED_TYPES:
         return gettext("{names} and {count} more").format(names=listed, count=len(events) - MAX_LISTED_TYPES)
@@ -280,7 +280,7 @@ def summarize_event_types(events: Sequence[str]) -> str:
 
 def _label_event_type(name: str) -> str:
     label = isolate_bidi(escape_unprintable(name))
-    return gettext("{name} (retired)").format(name=label) if is_retired(name) else label
+    return gettext("{name} (retired)").format(name=label) if matches_only_retired(name) else label
 
 
 def build_day_chart(overview: Overview, now: datetime) -> Chart:

@@ -201,6 +201,14 @@ def event_summary(events: list[str]) -> str:
     return summarize_event_types(events)
 
 
+@register.filter
+def retired_subscriptions(events: list[str]) -> list[str]:
+    """Return an endpoint's subscriptions that match only retired types."""
+    from ..event_types import matches_only_retired
+
+    return list(filter(matches_only_retired, events))
+
+
 @register.simple_tag
 def outcomes(delivered: int, retried: int, failed: int) -> str:
     """Describe the numbers of delivered, retried and failed requests."""

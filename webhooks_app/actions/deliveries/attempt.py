@@ -1,5 +1,6 @@
 """Send a request immediately, outside the retry schedule: manual resends and test events."""
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -7,6 +8,7 @@ from django.db import transaction
 
 from ... import conf
 from ...core.chat.urls import detect_chat_format
+from ...core.events.versions import SCHEMA_VERSION
 from ...core.extensions import ExtensionError
 from ...core.formats import Content, Event
 from ...core.pull import QUEUED
@@ -14,7 +16,7 @@ from ...db import transactions
 from ...destinations import batches
 from ...destinations.base import Message, SentRequest
 from ...destinations.config import EndpointConfig, load_configs
-from ...destinations.payload import render_content
+from ...destinations.payload import get_pinned_version, render_content
 from ...event_types import add_schema_version, get_event_type
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
 from ...ids import new_id, new_lease_token
@@ -293,7 +295,12 @@ def render_test_content(config: EndpointConfig, attempt: Attempt, data: Any) -> 
     now = attempt.created_at
     body = build_operational_body(attempt.event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
     event = Event(body, environment=endpoint.environment, attributes=add_schema_version(event_type))
-    return render_content(event_type, event, config.format_options_at(now.timestamp()), {})
+    options = config.format_options_at(now.timestamp())
+    if data == {} and (version := get_pinned_version(event_type, event, options)):
+        # A type without an example has nothing to convert, so its event starts in the endpoint's version.
+        attributes = event.attributes and json.dumps({SCHEMA_VERSION: version.schema})
+        event = replace(event, attributes=attributes).with_api_version(version.api)
+    return render_content(event_type, event, options, {})
 
 
 def _prepare_test(

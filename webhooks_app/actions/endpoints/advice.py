@@ -18,7 +18,7 @@ from ...core.validation import InvalidValue
 from ...destinations.encryption import decrypt_credential
 from ...destinations.kinds import get_broker
 from ...destinations.policy import get_endpoint_policy
-from ...event_types import event_types, is_retired, list_active_types
+from ...event_types import event_types, is_retired, list_active_types, match_event_types
 from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
 from ...pipeline.scheduling.limits import get_shared_limits
@@ -62,6 +62,7 @@ def collect_update_warnings(endpoint: Endpoint, changed: Collection[str]) -> lis
     warnings = []
     if "events" in changed:
         warnings += get_event_warnings(endpoint.events)
+        warnings += get_version_warnings(endpoint)
     if not RELEVANT_FIELDS.isdisjoint(changed):
         warnings += get_filter_warnings(endpoint)
     if "identity_ids" in changed:
@@ -139,6 +140,21 @@ def get_event_warnings(patterns: Sequence[str]) -> list[str]:
         if is_retired(name)
     ]
     return [*warnings, *retired[:MAX_WARNINGS], *_find_unknown_types(patterns)]
+
+
+def get_version_warnings(endpoint: Endpoint) -> list[str]:
+    """Return a warning for each subscribed type that arrives in an earlier version than the catalog's."""
+    pinned = endpoint.pinned_versions
+    return [
+        translatable(
+            'This endpoint receives version {version} of "{name}", but the catalog shows version {newest}.',
+            name=definition.name,
+            version=str(version),
+            newest=str(definition.version),
+        )
+        for definition in (match_event_types(endpoint.events) if pinned else ())
+        if (version := definition.get_sent_version(pinned)) < definition.version and not definition.retired
+    ]
 
 
 def _find_unknown_types(patterns: Sequence[str]) -> list[str]:

@@ -59,9 +59,9 @@ def _list_payloads(endpoint: Endpoint) -> Iterator[Payload]:
 def _get_schema(definition: EventType, options: FormatOptions) -> Schema:
     """Return the schema of the data that the endpoint receives, or an empty schema if it is unknown."""
     settings = conf.current()
-    version = None if options.pinned is None else options.pinned.get(definition.name)
-    is_current = version == PayloadVersion(settings.API_VERSION, definition.version)
-    if version is None or is_current or settings.PAYLOAD_CONVERTER is None:
+    newest = PayloadVersion(settings.API_VERSION, definition.version)
+    version = options.pinned.resolve(definition.name, newest) if options.pinned else newest
+    if version == newest or settings.PAYLOAD_CONVERTER is None:
         return definition.normalized_schema
     schema = definition.previous_schemas.get(version.schema) if version.api == settings.API_VERSION else None
     return normalize(schema) if schema else {}

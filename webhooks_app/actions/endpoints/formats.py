@@ -8,14 +8,15 @@ The payload mode selects the fields. `thin` sends everything except personal fie
 fields, and `snapshot` sends only the paths in `fields`. Stripe uses `thin` and `snapshot` with other
 meanings. The endpoint's owner opts in to a personal field by listing it in `acknowledged_fields`.
 
-A pinned endpoint has an `api_version`. It stays on its payload versions when new versions are published.
+A pinned endpoint stays on its payload versions when new versions are published. It has an `api_version`,
+unless only single types are pinned.
 """
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ... import conf
-from ...core.events.versions import BULK_PIN
+from ...core.events.versions import BULK_PIN, PINNED_TYPES, PinnedVersions
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.validation import InvalidValue, check_choice
@@ -79,16 +80,25 @@ def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, A
 
     The endpoint is pinned to the current versions if `columns` sets `api_version`, or if an unpinned endpoint
     changes to the `snapshot` payload mode. Otherwise, a pinned endpoint keeps its versions unless `columns`
-    clears `api_version`.
+    clears `api_version`. The pins of single types end only when `columns` sets `api_version`.
     """
+    settings = conf.current()
+    pinned = endpoint.pinned_versions
     becomes_snapshot = columns.get("payload_mode") == SNAPSHOT and endpoint.api_version is None
-    if columns.get("api_version") or (becomes_snapshot and conf.current().PIN_SNAPSHOT_ENDPOINTS):
-        return {"api_version": conf.current().API_VERSION, "schema_versions": get_schema_versions()}
-    if endpoint.formats and endpoint.api_version and "api_version" not in columns:
-        return {
-            key: value for key, value in endpoint.formats[0].items() if key in ("schema_versions", BULK_PIN)
-        }
+    if columns.get("api_version") or (becomes_snapshot and settings.PIN_SNAPSHOT_ENDPOINTS):
+        versions = get_current_versions()
+        if pinned and not columns.get("api_version"):
+            versions = pinned.complete(versions)
+        return {"api_version": versions.api, "schema_versions": dict(versions.schemas)}
+    if endpoint.formats and pinned and (pinned.types is not None or "api_version" not in columns):
+        keys = ("api_version", "schema_versions", BULK_PIN, PINNED_TYPES)
+        return {key: value for key, value in endpoint.formats[0].items() if key in keys}
     return {}
+
+
+def get_current_versions() -> PinnedVersions:
+    """Return a pin to the current versions of the API and of all types."""
+    return PinnedVersions(conf.current().API_VERSION, frozenset(get_schema_versions().items()))
 
 
 def _has_unversioned_schema_url(endpoint: Endpoint) -> bool:

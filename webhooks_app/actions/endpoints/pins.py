@@ -1,6 +1,6 @@
 """Pin endpoints to a chosen version of an event type.
 
-A pin covers all types and API_VERSION, so an unpinned endpoint is also pinned to their current versions.
+A pin also keeps the other types and API_VERSION on their current versions, unless it is for `only` one type.
 """
 
 from collections.abc import Iterator
@@ -11,11 +11,15 @@ from typing import Final, NamedTuple
 from django.db.models import Min
 
 from ... import conf
-from ...core.events.versions import BULK_PIN, PinnedVersions, pin_history
+from ...core.events.changed_fields import PREVIOUS
+from ...core.events.field_names import find_unreplaced_fields
+from ...core.events.versions import is_pinned_in_bulk, pin_history
+from ...core.filters.conditions import list_data_paths, parse_filter
 from ...core.matching.subscriptions import matches
 from ...core.states import FAILED_STATES
+from ...core.validation import InvalidValue
 from ...db import transactions
-from ...event_types import EventType, get_event_type, get_schema_versions
+from ...event_types import EventType, get_event_type
 from ...exceptions import InvalidRequest, NotFound
 from ...models import Delivery, Endpoint
 from ..access import audit
@@ -23,7 +27,7 @@ from ..access.actor import WEBHOOKS_MANAGE, Actor, require, require_operator
 from ..access.visible import visible_endpoints
 from ..deliveries.cancel import select_pending
 from .change import change_endpoint
-from .formats import SNAPSHOT, build_default_entry, trim_history
+from .formats import SNAPSHOT, build_default_entry, get_current_versions, trim_history
 
 # An entry of the format history applies to the deliveries that were created strictly after its start.
 _START_MARGIN_SECONDS: Final = 0.001
@@ -40,45 +44,94 @@ class PinResult(NamedTuple):
 
 
 def pin_endpoint(
-    actor: Actor, endpoint: Endpoint, event_type: str, version: int, *, dry_run: bool = False
+    actor: Actor,
+    endpoint: Endpoint,
+    event_type: str,
+    version: int,
+    *,
+    only: bool = False,
+    dry_run: bool = False,
 ) -> None:
     """Pin an endpoint to a version of a type, which can be older or newer than the one that it receives."""
-    definition = _check_request(actor, event_type, version)
+    definition = check_request(actor, event_type, version)
     with audit.locked_endpoint(actor, endpoint) as (current, _):
         if not _can_be_pinned(current):
             message = "a snapshot endpoint cannot be pinned while PIN_SNAPSHOT_ENDPOINTS is off"
             raise InvalidRequest([("", message)])
-        is_unchanged = _get_pinned_version(current, event_type) == version and not _has_bulk_pin(current)
+        has_pin = _has_pin(current, event_type, version, only=only)
+        is_unchanged = has_pin and not _has_bulk_pin(current, event_type)
         if not (dry_run or is_unchanged):
-            _store_pin(actor, current, definition, version, is_bulk=False)
+            _store_pin(actor, current, definition, version, is_bulk=False, only=only)
 
 
-def pin_subscribers(actor: Actor, event_type: str, version: int, *, dry_run: bool = False) -> PinResult:
+def pin_subscribers(
+    actor: Actor, event_type: str, version: int, *, only: bool = False, dry_run: bool = False
+) -> PinResult:
     """Pin a type's subscribers, each in its own transaction. After an interruption, call this again."""
-    definition = _check_request(actor, event_type, version)
+    definition = check_request(actor, event_type, version)
     result = PinResult([], [], [])
     for endpoint in list(_find_subscribers(actor, event_type)):
-        if _get_pinned_version(endpoint, event_type) == version:
+        if _has_pin(endpoint, event_type, version, only=only):
             result.unchanged.append(endpoint.public_id)
-        elif not _needs_bulk_pin(endpoint, event_type, version):
+        elif not _needs_bulk_pin(endpoint, event_type, version, only=only):
             result.skipped.append(endpoint.public_id)
         elif dry_run:
             result.pinned.append(endpoint.public_id)
         else:
             # The owner can delete or pin the endpoint in the meantime.
             with suppress(NotFound), audit.locked_endpoint(actor, endpoint) as (current, _):
-                if _needs_bulk_pin(current, event_type, version):
-                    _store_pin(actor, current, definition, version, is_bulk=True)
+                if _needs_bulk_pin(current, event_type, version, only=only):
+                    _store_pin(actor, current, definition, version, is_bulk=True, only=only)
                     result.pinned.append(current.public_id)
     return result
 
 
-def _check_request(actor: Actor, event_type: str, version: int) -> EventType:
+def upgrade_endpoints(
+    actor: Actor, event_type: str, version: int, *, dry_run: bool = False
+) -> dict[str, list[str]]:
+    """Move every pin of an earlier version of a type to this one, for new events.
+
+    That includes the endpoints that do not subscribe to the type, because they can do so later. Return the ID
+    of each endpoint, with warnings about its settings that depend on its earlier version.
+    """
+    definition = check_request(actor, event_type, version)
+    warnings_by_id = {}
+
+    def is_behind(endpoint: Endpoint) -> bool:
+        return (_get_pinned_version(endpoint, event_type) or version) < version
+
+    rows = visible_endpoints(actor).filter(formats__0__has_key="api_version").order_by("pk")
+    for endpoint in list(filter(is_behind, rows.iterator())):
+        warnings_by_id[endpoint.public_id] = list(_find_upgrade_warnings(endpoint, definition, version))
+        if not dry_run:
+            with suppress(NotFound), audit.locked_endpoint(actor, endpoint) as (current, _):
+                if is_behind(current):
+                    is_bulk = _has_bulk_pin(current, event_type)
+                    _store_pin(actor, current, definition, version, is_bulk=is_bulk, only=True)
+    return warnings_by_id
+
+
+def _find_upgrade_warnings(endpoint: Endpoint, definition: EventType, version: int) -> Iterator[str]:
+    if not any(matches(pattern, definition.name) for pattern in endpoint.events):
+        return
+    selections = {"snapshot": set(endpoint.fields) if endpoint.payload_mode == SNAPSHOT else set()}
+    with suppress(InvalidValue):  # A stored filter is invalid only if its row was edited directly.
+        selections["filter"] = list_data_paths(parse_filter(endpoint.filter)) if endpoint.filter else set()
+    for name, selected in selections.items():
+        paths = {path.removeprefix(f"{PREVIOUS}.") for path in selected}
+        old_fields = definition.select_fields(paths, _get_pinned_version(endpoint, definition.name))
+        for path in find_unreplaced_fields(old_fields, definition.select_fields(paths, version)):
+            yield f"Its {name} has the field {path}, which is not in version {version}."
+
+
+def check_request(actor: Actor, event_type: str, version: int) -> EventType:
+    """Return the type if the actor may pin endpoints to this version of it."""
     require_operator(actor)
     require(actor, WEBHOOKS_MANAGE)
     definition = get_event_type(event_type) if isinstance(event_type, str) else None
     if definition is None:
-        raise InvalidRequest([("event_type", "is not a registered event type")])
+        message = "is not a registered event type; pin it from the code that registers its new version"
+        raise InvalidRequest([("event_type", message)])
     if isinstance(version, bool) or not isinstance(version, int) or not 1 <= version <= definition.version:
         message = f"must be a whole number from 1 to {definition.version}, the version of {event_type}"
         raise InvalidRequest([("version", message)])
@@ -96,27 +149,33 @@ def _find_subscribers(actor: Actor, event_type: str) -> Iterator[Endpoint]:
 
 def _get_pinned_version(endpoint: Endpoint, event_type: str) -> int | None:
     pinned = endpoint.pinned_versions
-    return None if pinned is None else pinned.get(event_type).schema
+    return pinned.get(event_type).schema if pinned and pinned.covers(event_type) else None
+
+
+def _has_pin(endpoint: Endpoint, event_type: str, version: int, *, only: bool) -> bool:
+    return _get_pinned_version(endpoint, event_type) == version and (only or endpoint.api_version is not None)
 
 
 def _can_be_pinned(endpoint: Endpoint) -> bool:
     return endpoint.payload_mode != SNAPSHOT or conf.current().PIN_SNAPSHOT_ENDPOINTS
 
 
-def _has_bulk_pin(endpoint: Endpoint) -> bool:
-    return bool(endpoint.formats and endpoint.formats[0].get(BULK_PIN))
+def _has_bulk_pin(endpoint: Endpoint, event_type: str) -> bool:
+    return bool(endpoint.formats and is_pinned_in_bulk(endpoint.formats[0], event_type))
 
 
-def _needs_bulk_pin(endpoint: Endpoint, event_type: str, version: int) -> bool:
+def _needs_bulk_pin(endpoint: Endpoint, event_type: str, version: int, *, only: bool) -> bool:
     """Return whether to pin a subscriber. It never gets a newer version, or loses a pin of its own."""
     pinned_version = _get_pinned_version(endpoint, event_type)
     if pinned_version is None:
         return _can_be_pinned(endpoint)
-    return _has_bulk_pin(endpoint) and pinned_version > version
+    if pinned_version == version:
+        return not _has_pin(endpoint, event_type, version, only=only)
+    return _has_bulk_pin(endpoint, event_type) and pinned_version > version
 
 
 def _store_pin(
-    actor: Actor, endpoint: Endpoint, definition: EventType, version: int, *, is_bulk: bool
+    actor: Actor, endpoint: Endpoint, definition: EventType, version: int, *, is_bulk: bool, only: bool
 ) -> None:
     settings = conf.current()
     now = transactions.db_now(settings.DATABASE)
@@ -130,8 +189,9 @@ def _store_pin(
         definition.name,
         version,
         since=since,
-        default=PinnedVersions(settings.API_VERSION, frozenset(get_schema_versions().items())),
+        default=get_current_versions(),
         is_bulk=is_bulk,
+        only=only,
     )
     change_endpoint(settings.DATABASE, endpoint, now, {"formats": trim_history(history)})
     details = {

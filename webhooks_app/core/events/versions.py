@@ -4,7 +4,7 @@ A pinned endpoint keeps receiving these versions after the project publishes new
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 # The stored event attribute that holds the version of the type's schema at the time of `emit()`.
@@ -12,6 +12,9 @@ SCHEMA_VERSION: Final = "schema_version"
 # In an endpoint's format history, this key says that the endpoint was pinned together with all subscribers of
 # a type, so its versions were not chosen for it individually.
 BULK_PIN: Final = "bulk_pin"
+# This key limits a pin to some types. It maps each of them to whether it was pinned in bulk. The entry still
+# has all versions, so that a release that ignores the key reads a complete pin with the same versions.
+PINNED_TYPES: Final = "pinned_types"
 
 
 class PayloadVersion(NamedTuple):
@@ -28,14 +31,34 @@ class PinnedVersions:
     Attributes:
         api: The project's API_VERSION.
         schemas: Pairs of an event type and its version. Types that had version 1 are omitted.
+        types: The only types that are pinned, or None if the API version and all types are.
     """
 
     api: str
     schemas: frozenset[tuple[str, int]] = frozenset()
+    types: frozenset[str] | None = None
+
+    def covers(self, event_type: str) -> bool:
+        """Return whether a type is pinned."""
+        return self.types is None or event_type in self.types
 
     def get(self, event_type: str) -> PayloadVersion:
-        """Return the version that the endpoint expects for a type."""
+        """Return the stored versions for a type. See `resolve()` for those that apply."""
         return PayloadVersion(self.api, dict(self.schemas).get(event_type, 1))
+
+    def resolve(self, event_type: str, unpinned: PayloadVersion) -> PayloadVersion:
+        """Return the version that the endpoint expects, given the one that an unpinned endpoint gets."""
+        if not self.covers(event_type):
+            return unpinned
+        stored = self.get(event_type)
+        return stored if self.types is None else PayloadVersion(unpinned.api, stored.schema)
+
+    def complete(self, current: "PinnedVersions") -> "PinnedVersions":
+        """Return a pin of everything, with the `current` versions for whatever is not pinned yet."""
+        if self.types is None:
+            return self
+        versions = dict(current.schemas) | {name: self.get(name).schema for name in self.types}
+        return PinnedVersions(current.api, frozenset(pair for pair in versions.items() if pair[1] > 1))
 
 
 def read_pinned_versions(entry: Mapping[str, Any], *, pins_snapshots: bool) -> PinnedVersions | None:
@@ -48,7 +71,18 @@ def read_pinned_versions(entry: Mapping[str, Any], *, pins_snapshots: bool) -> P
         return None
     schemas = entry.get("schema_versions")
     pairs = schemas.items() if isinstance(schemas, dict) else ()
-    return PinnedVersions(api_version, frozenset(pair for pair in pairs if isinstance(pair[1], int)))
+    types = entry.get(PINNED_TYPES)
+    return PinnedVersions(
+        api_version,
+        frozenset(pair for pair in pairs if isinstance(pair[1], int)),
+        frozenset(types) if isinstance(types, dict) else None,
+    )
+
+
+def is_pinned_in_bulk(entry: Mapping[str, Any], event_type: str) -> bool:
+    """Return whether an entry's version of a type was chosen for all subscribers."""
+    types = entry.get(PINNED_TYPES)
+    return bool(types.get(event_type) if isinstance(types, dict) else entry.get(BULK_PIN))
 
 
 def pin_history(
@@ -59,17 +93,26 @@ def pin_history(
     since: float,
     default: PinnedVersions,
     is_bulk: bool,
+    only: bool,
 ) -> list[dict[str, Any]]:
     """Return a format history, newest first, in which a type is pinned from the Unix time `since` onward.
 
-    Where the endpoint was unpinned, the API and the other types get the versions in `default`.
+    Where the endpoint was unpinned, the API and the other types get the versions in `default`, or with
+    `only`, stay unpinned.
     """
 
     def pin(entry: Mapping[str, Any]) -> dict[str, Any]:
-        pinned = read_pinned_versions(entry, pins_snapshots=True) or default
-        versions = {**dict(pinned.schemas), event_type: version}
+        pinned = read_pinned_versions(entry, pins_snapshots=True) or replace(default, types=frozenset())
+        complete = pinned.complete(default)
+        versions = {**dict(complete.schemas), event_type: version}
         schemas = {name: number for name, number in versions.items() if number > 1}
-        return {**entry, "api_version": pinned.api, "schema_versions": schemas, BULK_PIN: is_bulk}
+        types = {name: is_pinned_in_bulk(entry, name) for name in pinned.types or ()} | {event_type: is_bulk}
+        result = {**entry, "api_version": complete.api, "schema_versions": schemas}
+        result[BULK_PIN] = all(types.values())
+        result.pop(PINNED_TYPES, None)
+        if only and pinned.types is not None:
+            result[PINNED_TYPES] = types
+        return result
 
     later = [entry for entry in history[:-1] if entry["since"] >= since]
     earlier = history[len(later) :]

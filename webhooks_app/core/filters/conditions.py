@@ -53,6 +53,13 @@ class Group(NamedTuple):
 Node = Condition | Group
 
 
+def list_data_paths(node: Node) -> set[str]:
+    """Return the dotted paths in an event's data that a filter tests."""
+    if isinstance(node, Group):
+        return {path for child in node.children for path in list_data_paths(child)}
+    return {".".join(node.path[1:])} if node.path[0] == "data" else set()
+
+
 def clean_filter(value: object) -> dict[str, Any] | None:
     """Validate a filter and return the value to store. None and `{}` mean that there is no filter."""
     if value is None or value == {}:

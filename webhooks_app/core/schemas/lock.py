@@ -8,7 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from ..events.redaction import Redactions, find_unreplaced_fields, is_covered, list_redacted_paths
+from ..events.field_names import find_unreplaced_fields, is_covered
+from ..events.redaction import Redactions, list_redacted_paths
 from .changes import find_breaking_changes
 from .paths import contains_path
 from .refs import normalize

@@ -88,8 +88,8 @@ class Command(AppCommand):
         for name, version in changes.superseded_versions.items():
             self.stdout.write(
                 f"{name} has a new version. To keep its subscribers on version {version}, set "
-                "PAYLOAD_CONVERTER, and run this in production before you deploy:\n"
-                f"  webhooks_pin --all --type {name} --to {version}"
+                "PAYLOAD_CONVERTER, and run this in production before the new version is emitted:\n"
+                f"  webhooks_pin --all --type {name} --to {version} --only"
             )
 
 

@@ -1,19 +1,21 @@
-"""The doctor checks for endpoints that may get another payload version than they expect."""
+"""The doctor checks for endpoints that may get another payload version or type than they expect."""
 
 import json
 from collections.abc import Iterator
+from functools import cache
 
 from django.db.models import Max
 
 from ...conf import current
 from ...core.events.versions import SCHEMA_VERSION
 from ...core.matching.subscriptions import matches
-from ...event_types import list_active_types, match_event_types
+from ...event_types import event_types, list_active_types, match_event_types, matches_only_retired
 from ...models import Delivery, Endpoint, Event
 from ...pipeline.events.payloads import read_payloads
 from .finding import Finding, warning
 
 MAX_LISTED_ENDPOINTS = 5
+MAX_LISTED_SUBSCRIBERS = 50
 # Events have no index on their type, so only this many of the newest are searched.
 MAX_SEARCHED_EVENTS = 100_000
 PAYLOADS_PER_QUERY = 200
@@ -39,12 +41,61 @@ def check_pinned_versions() -> Iterator[Finding]:
 def _is_outdated(endpoint: Endpoint) -> bool:
     pinned = endpoint.pinned_versions
     return pinned is not None and (
-        pinned.api != current().API_VERSION
+        endpoint.api_version not in (None, current().API_VERSION)
         or any(
-            pinned.get(definition.name).schema != definition.version
+            definition.get_sent_version(pinned) != definition.version
             for definition in match_event_types(endpoint.events)
         )
     )
+
+
+def check_ended_versions() -> Iterator[Finding]:
+    """Report the subscribers that are pinned to a version of a type that is not registered."""
+    rows = Endpoint.objects.filter(deleted_at=None, formats__0__has_key="api_version")
+    affected: dict[tuple[str, int, int], list[str]] = {}
+    for endpoint in rows.only("public_id", "events", "formats").order_by("pk").iterator():
+        pinned = endpoint.pinned_versions
+        for definition in match_event_types(endpoint.events):
+            version = definition.get_sent_version(pinned)
+            if definition.lacks_schema(version) or version > definition.version:
+                key = (definition.name, version, definition.version)
+                affected.setdefault(key, []).append(endpoint.public_id)
+    for (name, version, newest), public_ids in sorted(affected.items()):
+        yield warning(
+            "payload versions",
+            f"endpoints that are pinned to version {version} of {name}, which is not registered: "
+            f"{len(public_ids)}, including {', '.join(public_ids[:MAX_LISTED_ENDPOINTS])}",
+            f"Add it to previous_schemas, or run webhooks_pin --all --type {name} --to {newest} --upgrade."
+            if version < newest
+            else f"Deploy that version, or run webhooks_pin WHK --type {name} --to {newest} --only.",
+        )
+
+
+def check_retired_subscriptions() -> Iterator[Finding]:
+    """Report the endpoints that subscribe to retired types, by whether they have other subscriptions."""
+    if not any(definition.retired for definition in event_types()):
+        return
+    is_retired = cache(matches_only_retired)
+    affected: dict[str, list[str]] = {}
+    for endpoint in (
+        Endpoint.objects.filter(deleted_at=None).only("public_id", "events").order_by("pk").iterator()
+    ):
+        retired = list(filter(is_retired, endpoint.events))
+        if retired and retired == endpoint.events:
+            affected.setdefault("only to retired types", []).append(endpoint.public_id)
+        else:
+            for pattern in retired:
+                affected.setdefault(f"to the retired {pattern} and other types", []).append(
+                    endpoint.public_id
+                )
+    for subscription, public_ids in sorted(affected.items()):
+        yield warning(
+            "retired types",
+            f"endpoints that subscribe {subscription}: {len(public_ids)}, including "
+            f"{', '.join(public_ids[:MAX_LISTED_SUBSCRIBERS])}",
+            "If a type was renamed, subscribe them to the new name before you stop emitting the old one. "
+            "Then remove the retired subscriptions.",
+        )
 
 
 def check_unpinned_subscribers() -> Iterator[Finding]:
@@ -65,9 +116,9 @@ def check_unpinned_subscribers() -> Iterator[Finding]:
                 f"unpinned endpoints that have accepted version {version} of {definition.name}, but not yet "
                 f"version {definition.version}: {len(public_ids)}, including "
                 f"{', '.join(public_ids[:MAX_LISTED_ENDPOINTS])}",
-                f"If one needs the old data, run webhooks_pin WHK --type {definition.name} --to {version}. "
-                "With --all, that also pins the subscribers that already use the new version. This warning "
-                "ends when an endpoint accepts the new version.",
+                f"If one needs the old data, run webhooks_pin WHK --type {definition.name} --to {version} "
+                "--only. With --all, that also pins the subscribers that already use the new version. This "
+                "warning ends when an endpoint accepts the new version.",
             )
 
 
@@ -85,7 +136,7 @@ def _find_accepted_versions(event_type: str) -> Iterator[tuple[str, int]]:
         (endpoint.public_id, event_ids[endpoint.pk])
         for endpoint in rows.iterator()
         if endpoint.pk in event_ids
-        and endpoint.pinned_versions is None
+        and not (endpoint.pinned_versions and endpoint.pinned_versions.covers(event_type))
         and any(matches(pattern, event_type) for pattern in endpoint.events)
     ]
     for start in range(0, len(subscribers), PAYLOADS_PER_QUERY):

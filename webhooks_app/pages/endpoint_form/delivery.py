@@ -126,8 +126,9 @@ class FormatSection(Section[Endpoint]):
             for name in select_offered(get_formats(), self.form.offer.formats, in_use)
         }
         versions = {"": _("Always use the newest version"), "latest": _("Pin the current version")}
-        if self.instance and self.instance.api_version:
-            versions[self.instance.api_version] = _("Keep the pinned versions")
+        if self.instance and self.instance.pinned_versions:
+            # An endpoint has no API version if only single types are pinned.
+            versions[self.instance.api_version or ""] = _("Keep the pinned versions")
         fields: Fields = {
             "format": SelectField(
                 _("Payload format"),

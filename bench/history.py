@@ -103,7 +103,7 @@ def fill(events: int, tenants: int, url: str) -> History:
     return History(events, end)
 
 
-def _drop(cursor: CursorWrapper, query: str, argument: object) -> list[str]:
+def _drop(cursor: CursorWrapper, query: str, argument: str | list[str]) -> list[str]:
     """Drop the objects that a query finds, and return the statements that create them again."""
     cursor.execute(query, [argument])
     statements = cursor.fetchall()

@@ -123,7 +123,7 @@ def _erase_subject(history: History, watch: Stopwatch) -> Verify:
 
 
 def _verify_erased(events: QuerySet[Event]) -> None:
-    keys = list(events.values_list("outbox_id", flat=True))
+    keys = [key for key in events.values_list("outbox_id", flat=True) if key is not None]
     _expect("any events", bool(keys), True)
     _expect("remaining payloads", OutboxEntry.objects.filter(pk__in=keys).count(), 0)
 

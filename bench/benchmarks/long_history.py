@@ -123,7 +123,8 @@ def _erase_subject(history: History, watch: Stopwatch) -> Verify:
 
 
 def _verify_erased(events: QuerySet[Event]) -> None:
-    keys = [key for key in events.values_list("outbox_id", flat=True) if key is not None]
+    # A generated event has the same key as its outbox entry.
+    keys = list(events.values_list("pk", flat=True))
     _expect("any events", bool(keys), True)
     _expect("remaining payloads", OutboxEntry.objects.filter(pk__in=keys).count(), 0)
 

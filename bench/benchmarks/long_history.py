@@ -163,6 +163,9 @@ def _recover_month(portal: Client, history: History, watch: Stopwatch) -> Verify
         _expect("the page's status", portal.get(path).status_code, 200)
     with watch.request():
         response = portal.post(path, {"since": since.isoformat(), "expected": expected})
+    if response.status_code == 200:  # The count is a lower bound, so the portal asks for a confirmation.
+        with watch.request():
+            response = portal.post(path, {"since": since.isoformat(), "confirmed": 1})
     _expect("the button's status", response.status_code, 302)
     job = _finish(Job.objects.filter(kind=Job.Kind.RECOVER).latest("pk"))
     return partial(_expect, "queued events", job.done, expected)

@@ -11,7 +11,7 @@ from tests.support.actions.builders import OPERATOR
 from tests.support.actions.history import OUTBOXES, History
 from tests.support.actions.jobs import finished
 from tests.support.api.fixtures import api, tenants
-from webhooks_app.actions.deliveries import missed, missed_counts
+from webhooks_app.actions.deliveries import missed, missed_counts, period_keys
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import count_recoverable, recover
 from webhooks_app.actions.retention import erase as erasure
@@ -35,6 +35,7 @@ def history(request, monkeypatch, network, tenants):
     monkeypatch.setattr(erase_outbox, "MAX_SCANNED_ROWS", 20)
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 8)
     monkeypatch.setattr(erasure, "EVENT_BATCH_SIZE", 8)
+    monkeypatch.setattr(period_keys, "NEARBY_KEYS", 5)
     monkeypatch.setattr(missed, "CHUNK_SIZE", 10)
     monkeypatch.setattr(key_ranges, "INITIAL_RANGE_SIZE", 32)
     monkeypatch.setattr(key_ranges, "MAX_RANGE_SIZE", 128)

@@ -15,7 +15,8 @@ from webhooks_app.actions.deliveries import missed_counts
 from webhooks_app.actions.jobs import recover as recovery
 from webhooks_app.actions.retention import erase as erasure
 from webhooks_app.admin import repairs
-from webhooks_app.models import Delivery, Endpoint, Job, OutboxEntry, RateBucket
+from webhooks_app.models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, RateBucket
+from webhooks_app.pages.recovery import list_recovery_presets
 from webhooks_app.pipeline.emitting.quotas import ROW_BYTES
 
 __all__ = ["visitor"]
@@ -55,10 +56,31 @@ def test_pages_show_a_lower_bound_and_start_the_recovery(busy_endpoint, network,
     url = reverse("webhooks_portal:recover", args=[busy_endpoint.public_id])
     assert "Recover 1+" in client.get(url).text
 
-    progress = client.post(url, {**since, "expected": 1}, follow=True)
+    assert "Recover 1+ event" in client.post(url, {**since, "expected": 1}).text
+    assert not Job.objects.exists()
+
+    progress = client.post(url, {**since, "confirmed": 1}, follow=True)
 
     assert "1+" in progress.text
     assert counts(finished(Job.objects.get())) == ("succeeded", 5, 5, 0)
+
+
+def test_primary_preset_omits_dismissed_events(monkeypatch):
+    monkeypatch.setattr(missed_counts, "MAX_EXAMINED_EVENTS", 2)
+    endpoint = make_endpoint()
+    Endpoint.objects.update(created_at=yesterday() - timedelta(days=1))
+    make_event(age=timedelta(hours=30))
+    for hours in (9, 8, 7):
+        make_delivery(endpoint, make_event(age=timedelta(hours=hours)), state="delivered")
+    EndpointState.objects.update(dismissed_at=timezone.now() - timedelta(hours=6))
+    assert not any(preset.is_primary for preset in list_recovery_presets(OPERATOR, Endpoint.objects.get()))
+    make_delivery(endpoint, make_event(age=timedelta(hours=2)), state="exhausted")
+
+    (primary,) = (
+        preset for preset in list_recovery_presets(OPERATOR, Endpoint.objects.get()) if preset.is_primary
+    )
+
+    assert finished(recovery.recover(OPERATOR, endpoint, since=primary.since)).done == 1
 
 
 def test_total_rises_with_the_progress(busy_endpoint, monkeypatch):
@@ -101,10 +123,17 @@ def test_recovery_of_everyone_starts_although_its_count_is_cut_short(admin_clien
 @pytest.mark.pg
 def test_removal_erases_although_its_count_times_out(monkeypatch):
     monkeypatch.setattr(erasure, "COUNT_TIMEOUT_SECONDS", 0.05)
-    monkeypatch.setattr(erasure, "_count_matches", hang)
+    monkeypatch.setattr(erasure, "_count_stored", hang)
     make_delivery(make_endpoint())
     assert counts(finished(remove_tenant("acme").job)) == ("succeeded", 1, 1, 0)
     assert not OutboxEntry.objects.filter(tenant_id="acme").exists()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_outboxes_are_counted_outside_a_transaction(monkeypatch):
+    """A silent outbox would keep it idle until the server ends the session."""
+    monkeypatch.setattr(erasure, "count_awaiting_fan_out", lambda criteria: int(connection.in_atomic_block))
+    assert erasure.erase(OPERATOR, tenant_id="acme").total == 0
 
 
 @pytest.mark.parametrize("error_class", [OperationalError, KeyboardInterrupt])

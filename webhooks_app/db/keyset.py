@@ -167,7 +167,11 @@ def find_previous_key(rows: QuerySet[Any], last: Any) -> Any:
 
 
 def skip_other_periods(
-    limiter: ScanLimiter, find_previous: Callable[[Any], Any], *keys: str, has_until: bool
+    limiter: ScanLimiter,
+    find_previous: Callable[[Any], Any],
+    *keys: str,
+    has_until: bool,
+    in_period: QuerySet[Any] | None = None,
 ) -> ScanLimiter:
     """Make a scan jump over the rows that lie outside a list's period.
 
@@ -175,6 +179,7 @@ def skip_other_periods(
         find_previous: Takes a value of the first key, or None for the start of the list. It returns the
             value at which the next row of the period can be, or None if no such row follows.
         has_until: Whether the period has an end, so that the first page should jump too.
+        in_period: The period's rows, if `find_previous` can be slow. It is not called while they fill a page.
     """
 
     def build_key_before(value: Any) -> Key:
@@ -188,6 +193,8 @@ def skip_other_periods(
             last = build_key_before(first)
         condition, lowest = limiter(last, limit)
         condition &= build_range_filter(keys, last, lowest)
+        if lowest and in_period is not None and in_period.filter(condition)[limit : limit + 1].exists():
+            return condition, lowest
         if lowest is None or (following := find_previous(lowest[0])) is None:
             return condition, None
         return condition, lowest if following == lowest[0] else build_key_before(following)

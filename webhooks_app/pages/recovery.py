@@ -15,6 +15,7 @@ from ..actions.deliveries.missed import MissedEvent
 from ..actions.deliveries.reasons import ReasonFinder
 from ..actions.endpoints.lifecycle import end_outdated_hold
 from ..actions.jobs.recover import count_recoverable_since, recover
+from ..core.counts import LowerBound
 from ..core.monitoring.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event, Job
@@ -142,19 +143,23 @@ def list_recovery_presets(
     except ActionError:  # The error is shown if the user submits the form.
         return []
     latest_start = account.recovery_since or now
-    primary = next((since for since, total in totals.items() if total and since <= latest_start), None)
-    # Ranges with the same total have the same events, so only one of them is offered: the one that mentions
-    # dismissed events, or else the primary one, or else the longest.
-    start_by_total: dict[int, datetime] = {}
+    primary = next((since for since, total in totals.items() if total > 0 and since <= latest_start), None)
+    # Ranges with the same exact total have the same events, so only one of them is offered: the one that
+    # mentions dismissed events, or else the primary one, or else the longest.
+    contents = {since: since if isinstance(total, LowerBound) else total for since, total in totals.items()}
+    start_by_content: dict[datetime | int, datetime] = {}
     for start in (history_start, primary, *sorted(totals)):
         if start is not None and start in totals:
-            start_by_total.setdefault(totals[start], start)
+            start_by_content.setdefault(contents[start], start)
     return [
         RecoveryPreset(
-            labels[since], since, total, is_primary=primary is not None and total == totals[primary]
+            labels[since],
+            since,
+            total,
+            is_primary=primary is not None and contents[since] == contents[primary],
         )
         for since, total in totals.items()
-        if since == start_by_total[total]
+        if since == start_by_content[contents[since]]
     ]
 
 

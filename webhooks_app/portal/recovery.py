@@ -15,6 +15,7 @@ from ..actions.deliveries.missed import list_missed_events
 from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
 from ..actions.jobs.recover import count_recoverable
+from ..core.counts import LowerBound
 from ..exceptions import ActionError
 from ..models import Job
 from ..pages import texts
@@ -35,7 +36,7 @@ from .page import customer_view, render
 def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Let the user choose a time range, and start a recovery.
 
-    A button that states a number submits it as `expected`. If the recovery would send more events, or there
+    A button that states a number submits it as `expected`. If the recovery may send more events, or there
     is no such number, the user is asked to confirm the current number.
     """
     require(actor, WEBHOOKS_REPLAY)
@@ -67,7 +68,7 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 def _is_expected(request: HttpRequest, total: int) -> bool:
     """Return whether the button stated at least this many events. Retries make the number fall over time."""
     try:
-        return total <= int(request.POST.get("expected", ""))
+        return not isinstance(total, LowerBound) and total <= int(request.POST.get("expected", ""))
     except ValueError:
         return False
 

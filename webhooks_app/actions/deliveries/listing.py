@@ -138,7 +138,9 @@ class DeliverySelection:
                 find_previous = partial(
                     find_previous_delivered_event, self._select_any_period(), self._build_period()
                 )
-                limiter = skip_other_periods(limiter, find_previous, *keys, has_until=bool(self.until))
+                limiter = skip_other_periods(
+                    limiter, find_previous, *keys, has_until=bool(self.until), in_period=self._filter()
+                )
             return limiter(last, limit)
 
         return bound_scan

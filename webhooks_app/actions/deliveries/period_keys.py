@@ -6,14 +6,21 @@ during a period, and this module adds the rows of the period that lie elsewhere.
 
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Final
 
 from django.db.models import Q, QuerySet
 
 from ... import conf
+from ...db.key_ranges import find_next_key
+from ...db.keyset import find_previous_key
 from ...db.time_keys import KeyRange, build_key_filter, find_key_bounds, find_key_range
 from ...models import Delivery, Event, OutboxEntry
 from ...models.event import IS_OUT_OF_ORDER
 from .periods import Period
+
+# A search first tries this many keys. An import can leave so many out-of-order events that reading all of
+# them for each page or batch would be slow.
+NEARBY_KEYS: Final = 200
 
 
 @dataclass(frozen=True)
@@ -40,23 +47,27 @@ class EventKeys:
     def find_next(self, after: int) -> int | None:
         """Return a key after `after` that none of the period's later events precedes. None means no event."""
         start = max(after, self.in_order.after)
-        in_range = self._events.filter(self.in_order._replace(after=start).build_filter())
-        key = in_range.order_by("pk").values_list("pk", flat=True).first()
+        key = find_next_key(self._events.filter(self.in_order.build_filter()), start)
         if key is not None and after >= self.in_order.after:
             return key
+        nearby = self._events.filter(self._build_period_filter(), pk__lte=after + NEARBY_KEYS)
+        if (nearby_key := find_next_key(nearby, after)) is not None:
+            return nearby_key
         outliers = find_key_bounds(self._events.filter(self._build_outlier_filter(), pk__gt=after))
         return min(filter(None, (key, outliers and outliers[0])), default=None)
 
     def find_previous(self, last: int | None) -> int | None:
         """Return the highest key of the period's events that is not above `last`, or None."""
+        if last is None:
+            last = find_previous_key(self._events, None) or 0
         in_period = self._events.filter(self._build_period_filter())
-        if last is not None and in_period.filter(pk=last).exists():
-            return last
-        earlier = Q() if last is None else Q(pk__lte=last)
-        in_range = in_period.filter(self.in_order.build_filter(), earlier)
-        key = in_range.order_by("-pk").values_list("pk", flat=True).first()
-        outliers = find_key_bounds(self._events.filter(self._build_outlier_filter(), earlier))
-        return max(filter(None, (key, outliers and outliers[1])), default=None)
+        key: int | None = find_previous_key(in_period.filter(pk__gt=last - NEARBY_KEYS), last + 1)
+        if key is not None:
+            return key
+        key = find_previous_key(in_period.filter(self.in_order.build_filter()), last + 1)
+        outliers = self._events.filter(self._build_outlier_filter(), KeyRange(key or 0, last).build_filter())
+        bounds = find_key_bounds(outliers)
+        return key if bounds is None else bounds[1]
 
     @property
     def _events(self) -> QuerySet[Event]:

@@ -10,6 +10,7 @@ from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
+from django.db import OperationalError
 from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 
 from ... import conf
@@ -85,8 +86,10 @@ def erase(
     )
     try:
         with statement_timeout(conf.current().DATABASE, COUNT_TIMEOUT_SECONDS):
-            total = _count_matches(criteria)
-    except StatementTimeout:  # The number only shows the job's progress.
+            stored_count = _count_stored(criteria)
+        # The transaction must not stay open while another outbox database fails to respond.
+        total = stored_count + count_awaiting_fan_out(criteria)
+    except (StatementTimeout, OperationalError):  # The number only shows the job's progress.
         total = None
     if channel is not None and len(criteria) == 1:  # A broadcast has no tenant, identity or subject.
         discard_broadcasts(channel)
@@ -107,7 +110,8 @@ def erase(
 
 def count_erasable(actor: Actor, **arguments: str | None) -> int:
     """Count the matching events that have a payload. The arguments and exceptions are those of `erase`."""
-    return _count_matches(_check_request(actor, **arguments))
+    criteria = _check_request(actor, **arguments)
+    return _count_stored(criteria) + count_awaiting_fan_out(criteria)
 
 
 def _check_request(actor: Actor, **arguments: str | None) -> dict[str, str]:
@@ -123,12 +127,11 @@ def _check_request(actor: Actor, **arguments: str | None) -> dict[str, str]:
     return criteria
 
 
-def _count_matches(criteria: Mapping[str, str]) -> int:
+def _count_stored(criteria: Mapping[str, str]) -> int:
+    """Count the matching events and inbound events in the delivery database."""
     alias = conf.current().DATABASE
     fanned_out_count = Event.objects.filter(has_payload(), match_criteria(criteria, match_exactly)).count()
-    return (
-        fanned_out_count + count_awaiting_fan_out(criteria) + filter_inbound_events(alias, criteria).count()
-    )
+    return fanned_out_count + filter_inbound_events(alias, criteria).count()
 
 
 def _validate_criterion(name: str, value: object) -> None:

@@ -96,6 +96,8 @@ def test_plan_for_a_url_change(endpoint: Endpoint) -> None:
 def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
     update_endpoint(OPERATOR, endpoint, {"url": URL + "/new", "retarget_pending": True})
     job = Job.objects.get()
+    # The first batch reads all pending deliveries once, to find the oldest.
+    job.cursor = RetryNowSteps().find_batch("default", job).cursor
     for _ in range(2):
         with explained(analyze=True) as plans:
             portion = RetryNowSteps().find_batch("default", job)

@@ -135,15 +135,18 @@ class DeliverySelection:
                 is_filtered, limit = False, FIRST_SEARCH_SCAN_ROWS
             limiter = self._build_limiter(*keys, is_dead=self.is_dead, is_filtered=is_filtered)
             if self.since or self.until:
-                find_previous = partial(
-                    find_previous_delivered_event, self._select_any_period(), self._build_period()
-                )
-                limiter = skip_other_periods(
-                    limiter, find_previous, *keys, has_until=bool(self.until), in_period=self._filter()
-                )
+                limiter = self._skip_other_periods(limiter, *keys)
             return limiter(last, limit)
 
         return bound_scan
+
+    def _skip_other_periods(self, limiter: ScanLimiter, *keys: str) -> ScanLimiter:
+        period = self._build_period()
+        find_previous = partial(find_previous_delivered_event, self._select_any_period(), period)
+        in_period = Delivery.objects.filter(period.build_delivery_filter("created_at"))
+        return skip_other_periods(
+            limiter, find_previous, *keys, has_until=bool(self.until), in_period=in_period
+        )
 
     def _find_candidates(self, newest_pk: int) -> list[int] | None:
         """Return the primary keys of the next events that can match, in descending order from `newest_pk`.

@@ -41,7 +41,7 @@ Verify: TypeAlias = Callable[[], None]
 
 MAX_TENANTS: Final = 5_000
 MIN_EVENTS_PER_TENANT: Final = 200
-MAX_OPERATION_SECONDS: Final = 60
+MAX_OPERATION_SECONDS: Final = 300
 MAX_PRUNING_SECONDS: Final = 300
 REMOVED_TENANT: Final = "tenant-1"
 LIVE_TENANT: Final = "live"

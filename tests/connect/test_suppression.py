@@ -40,6 +40,32 @@ def test_named_models_and_nested_blocks():
     assert events() == [("created", "coupon"), ("created", "order")]
 
 
+@pytest.mark.parametrize("model", [Gift, RushOrder])
+def test_parent_does_not_emit_in_place_of_its_subclass(model):
+    connect(get_name)
+    connect(get_name, model)
+    with suppress_model_events(model):
+        row = model.objects.create()
+        rename(row, "hidden")
+        row.delete()
+    assert events() == []
+
+
+def test_deleted_proxy_is_not_reported_as_updated():
+    order = RushOrder.objects.create()
+    order.lines.create()
+    connect(names("lines"), related=["lines"])
+    connect(names("lines"), RushOrder)
+    with suppress_model_events(RushOrder):
+        order.delete()
+    assert events() == []
+
+
+def test_coroutine_cannot_be_decorated():
+    with pytest.raises(ConfigurationError, match="coroutine"):
+        suppress_model_events()(asyncio.sleep)
+
+
 def test_explicit_events_are_emitted():
     connect(get_name, only_if_changed=True)
     with transaction.atomic(), suppress_model_events():

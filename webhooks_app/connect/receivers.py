@@ -173,11 +173,11 @@ def _on_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None
         return
     using = _get_database(instance, details)
     _announced_deletions.pop(instance._state, None)
-    if binding.is_suppressed:  # The deferred events of earlier writes still need the row.
-        changes.flush_before_deletion(binding, binding.get_pk(instance), using)
-    elif _is_sent_by_django(instance, details):
+    if _is_sent_by_django(instance, details):
         changes.flush_before_deletion(binding, binding.get_pk(instance), using)
         start_deletion(binding, instance, using, batch=(sender, id(details["origin"])))
+    elif binding.is_suppressed:  # The deferred events of earlier writes still need the row.
+        changes.flush_before_deletion(binding, binding.get_pk(instance), using)
     elif DELETED in binding.events:
         # The signal is not Django's. It counts only if `post_delete` follows.
         pk = binding.get_pk(instance)

@@ -264,7 +264,8 @@ def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashabl
     entry = _Entry(binding, pk, EXCLUDED, binding.events.get(DELETED), is_deleting=True)
     newest = next(_history.newest_first(using, _build_row_key(binding, pk, using)), None)
     # A child model and its parent can be connected to the same event type.
-    if entry.type and not (newest and newest.is_deleting and newest.type == entry.type):
+    is_duplicate = newest and newest.is_deleting and newest.type == entry.type
+    if entry.type and not is_duplicate and not binding.is_suppressed:
         entry.snapshot = take_deletion_snapshot(binding, instance, using)
     _remember(entry, using)
     _deletion_batches.add(using, batch, entry)

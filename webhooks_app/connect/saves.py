@@ -70,13 +70,16 @@ def get_own_bindings(model: type[Model], instance: Model) -> list[Binding]:
     return bindings if bindings and bindings[0].model is model else []
 
 
-def _omit_suppressed(bindings: list[Binding]) -> list[Binding]:
-    return [binding for binding in bindings if not binding.is_suppressed]
+def _select_emitting(writes: list[tuple[Binding, str]]) -> list[tuple[Binding, str]]:
+    """Omit the suppressed bindings last, so that a parent model does not emit in place of its child."""
+    return [(binding, action) for binding, action in select_bindings(writes) if not binding.is_suppressed]
 
 
 def can_emit(bindings: list[Binding], instance: Model, using: str, options: dict[str, Any]) -> bool:
     """Predict whether a save inserts or updates each row, and return whether a binding reacts to that."""
-    for binding in _omit_suppressed(bindings):
+    for binding in bindings:
+        if binding.is_suppressed:
+            continue
         if binding.reacts_to(CREATED) and binding.reacts_to(UPDATED):
             return True
         pk = binding.get_pk(instance)
@@ -120,11 +123,9 @@ def around_table_write(
     if table is not get_concrete_model(type(instance)):
         return was_updated
     save.awaits_signal = True
-    writes = [
-        (binding, save.actions[get_concrete_model(binding.model)]) for binding in _omit_suppressed(bindings)
-    ]
+    writes = [(binding, save.actions[get_concrete_model(binding.model)]) for binding in bindings]
     is_undisturbed = _is_undisturbed(save)
-    for binding, action in select_bindings(writes):
+    for binding, action in _select_emitting(writes):
         change = Change(binding, binding.get_pk(instance), action, instance, is_final=is_undisturbed)
         if not is_in_transaction(save.using):
             # The prediction was wrong, for example because another process had deleted the row.
@@ -184,8 +185,7 @@ def _load_tenant_if_deferred(binding: Binding, instance: Model, using: str) -> N
 
 def _record_announced_save(instance: Model, action: str, using: str | None) -> None:
     """Record a write for which the project sent `post_save` itself, for example after `bulk_create()`."""
-    bindings = _omit_suppressed(get_bindings(type(instance)))
-    for binding, _ in select_bindings((binding, action) for binding in bindings):
+    for binding, _ in _select_emitting([(binding, action) for binding in get_bindings(type(instance))]):
         change = Change(binding, binding.get_pk(instance), action, instance)
         if change.pk is None:
             logger.warning(

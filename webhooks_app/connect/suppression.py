@@ -4,19 +4,20 @@ The functions that detect a write ask `is_suppressed()`. Those that record event
 earlier writes and of `emit_model_events()` are still recorded inside the block.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from typing import ParamSpec, Self, TypeVar
 
 from django.db.models import Model
 
 from ..event_types.connected import connections
 from ..exceptions import ConfigurationError
 
-if TYPE_CHECKING:
-    from contextlib import _GeneratorContextManager
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -29,10 +30,10 @@ class _Block:
 _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("webhooks_suppressing_blocks", default=())
 
 
-def suppress_model_events(*models: type[Model]) -> "_GeneratorContextManager[None]":
+def suppress_model_events(*models: type[Model]) -> "_Suppression":
     """Emit no model events for the writes in a block, as if they were made with `QuerySet.update()`.
 
-    This affects only the current thread or task. The result is also a decorator for synchronous functions.
+    This affects only the current thread or task. The result is also a decorator for ordinary functions.
 
     Args:
         models: The connected models whose events are suppressed, including those of their subclasses. The
@@ -43,7 +44,24 @@ def suppress_model_events(*models: type[Model]) -> "_GeneratorContextManager[Non
     """
     if not all(isinstance(model, type) and issubclass(model, Model) for model in models):
         raise ConfigurationError("suppress_model_events() takes model classes. As a decorator, it needs ().")
-    return _suppress(models)
+    return _Suppression(models)
+
+
+class _Suppression(ExitStack):
+    def __init__(self, models: tuple[type[Model], ...]) -> None:
+        super().__init__()
+        self._models = models
+
+    def __enter__(self) -> Self:
+        self.enter_context(_suppress(self._models))
+        return self
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        if iscoroutinefunction(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
+            raise ConfigurationError(
+                "suppress_model_events() cannot decorate a coroutine or a generator. Use a with block."
+            )
+        return _suppress(self._models)(function)
 
 
 @contextmanager

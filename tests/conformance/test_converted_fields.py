@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.support.pipeline.driving import tick
 from webhooks_app import endpoints, event_type, event_types
 from webhooks_app.destinations import payload
 
@@ -78,6 +79,34 @@ def test_value_from_the_filtered_input_stays(send, caplog, value):
     converted = send(data, lambda data: {"customer": data["customer_id"]}, personal=["customer"])
     assert converted == {"customer": value}
     assert "PAYLOAD_CONVERTER" not in caplog.text
+
+
+def test_later_api_version_does_not_disclose_an_unmarked_value(product, consumer, emit, clock, monkeypatch):
+    monkeypatch.setattr(event_types, "_types", {})
+    monkeypatch.setattr(f"{__name__}.CONVERTERS", [lambda data: {"contact": data["email"]}])
+    endpoint = endpoints.create(consumer.url, ["order.*"], "acme").endpoint
+    event = emit({"email": "ann@example.com"})
+    event_type("order.paid", personal=["contact"])
+    product(API_VERSION="2027-01-01", PAYLOAD_CONVERTER=f"{__name__}.convert")
+    clock.advance(seconds=5)
+    endpoints.update(endpoint, api_version="latest")
+    clock.advance(seconds=5)
+
+    endpoints.replay(endpoint, [event], webhook_id="new")
+    tick()
+
+    body = json.loads(consumer.requests[-1].body)
+    assert (body["api_version"], body["data"]) == ("2027-01-01", {})
+
+
+def test_opt_in_can_be_added_while_another_is_missing(consumer, product, monkeypatch):
+    monkeypatch.setattr(event_types, "_types", {})
+    endpoint = endpoints.create(consumer.url, ["*"], "acme").endpoint
+    endpoints.update(endpoint, payload_mode="fat")
+    event_type("order.paid", personal=["contact"])
+    event_type("user.created", personal=["name"])
+    endpoints.update(endpoint, acknowledged_fields=["order.paid:contact"])
+    assert endpoints.get(endpoint).acknowledged_fields == ["order.paid:contact"]
 
 
 @pytest.mark.parametrize("value", ["Ann", "hidden@example.com", True, {"id": 7, "is_minor": True}])

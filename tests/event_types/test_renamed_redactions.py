@@ -92,6 +92,33 @@ def test_rules_for_both_names_pass(deploy, file, types, rules):
     assert run("webhooks_schemas", "check", str(file)).code == 0
 
 
+def test_first_schema_of_a_type_passes(deploy, file):
+    deploy({"a.sent": {}}, {"*": "iban"})
+    run("webhooks_schemas", "lock", str(file))
+    deploy({"a.sent": {"schema": record(id=STRING)}}, {"*": "iban"})
+    assert run("webhooks_schemas", "check", str(file)).code == 0
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "rules"),
+    [
+        (record(iban=STRING, bic=STRING), record(bank=record(iban=STRING, bic=STRING)), "iban bic bank"),
+        (record(first=STRING, last=STRING), record(name=STRING), "first last name"),
+        (IBAN, record(id=STRING), "iban"),
+    ],
+    ids=["moved", "merged", "removed"],
+)
+def test_no_warning_if_every_added_field_has_a_rule(deploy, old, new, rules):
+    deploy({"a.sent": {"schema": new, "version": 2, "previous_schemas": {1: old}}}, {"a.sent": rules})
+    assert list_warnings() == []
+
+
+def test_field_that_is_renamed_inside_an_object_is_reported(deploy):
+    options = {"schema": record(payer=BANK), "version": 2, "previous_schemas": {1: record(payer=IBAN)}}
+    deploy({"a.sent": options}, {"a.sent": "payer.iban"})
+    assert len(list_warnings()) == 1
+
+
 def test_file_of_an_earlier_release_passes(deploy, file):
     file.write_text(json.dumps({"a.sent": {"version": 1, "schema": IBAN}}))
     deploy(NEW_FIELD, {"a.sent": "iban"})

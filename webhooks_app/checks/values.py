@@ -1,6 +1,7 @@
 """Checks of keys, policies, redaction rules and retired settings."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from django.conf import settings as django_settings
@@ -17,7 +18,11 @@ from ..core.retries.policies import PRESETS
 from .messages import build_message
 
 if TYPE_CHECKING:
+    from ..core.schemas.refs import Schema
     from ..event_types import EventType
+
+# A recursive schema has no last field.
+MAX_COMPARED_FIELDS = 2_000
 
 
 def check_master_keys(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -148,8 +153,22 @@ def _find_unredacted_renames(definition: "EventType", redactions: Redactions) ->
     current_fields = definition.select_fields(paths)
     for version, schema in definition.previous_schemas.items():
         old_fields = definition.select_fields(paths, version) if schema else set()
-        for path in find_unreplaced_fields(old_fields, current_fields):
-            yield f"version {version} of {definition.name} has the field {path}, but the current one does not"
+        unreplaced = find_unreplaced_fields(old_fields, current_fields)
+        if unreplaced and not _covers_added_fields(definition, schema, paths):
+            name = f"version {version} of {definition.name}"
+            for path in unreplaced:
+                yield f"{name} has the field {path}, but the current one does not"
+
+
+def _covers_added_fields(definition: "EventType", old_schema: "Schema", redacted: set[str]) -> bool:
+    """Return whether no redacted field can have a new name without a rule."""
+    from ..core.schemas.paths import contains_path, iter_paths
+    from ..core.schemas.refs import normalize
+
+    old = normalize(old_schema)
+    paths = list(islice(iter_paths(normalize(definition.schema or {})), MAX_COMPARED_FIELDS))
+    is_complete = len(paths) < MAX_COMPARED_FIELDS
+    return is_complete and all(is_covered(path, redacted) or contains_path(old, path) for path in paths)
 
 
 def _find_unredacted_successors(retired: "EventType", redactions: Redactions) -> Iterator[str]:

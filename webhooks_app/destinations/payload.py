@@ -14,7 +14,7 @@ from ..core.events.personal import read_personal_fields, remove_personal_fields
 from ..core.events.redaction import select_rules
 from ..core.events.relay import DATA_ENCODING, NO_DATA
 from ..core.events.type_names import url_name
-from ..core.events.versions import SCHEMA_VERSION, PayloadVersion
+from ..core.events.versions import SCHEMA_VERSION, PayloadVersion, is_downgrade
 from ..core.extensions import UNKNOWN_VERSION
 from ..core.formats import ENVELOPE, FORMATS, Content, Event, FormatOptions, render
 from ..core.json.numbers import loads_exact
@@ -110,7 +110,7 @@ def _convert_event(
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data, but it returned None.")
             converted = encode(data)
-        is_upgrade = source_version.schema < target_version.schema
+        is_upgrade = not is_downgrade(source_version, target_version, current().API_VERSION)
         converted = _withhold_personal_fields(converted, event, rules, is_upgrade=is_upgrade)
         final_rules = Rules(only=rules.only, redact=rules.redact)
         event = _filter_event(event.with_data(converted), final_rules, source=event.data)

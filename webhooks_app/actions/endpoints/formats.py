@@ -160,7 +160,9 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         for name in _list_requested_personal_fields(mode, events, selected_paths)
         if name not in acknowledged
     ]
-    if not (is_new or columns.keys() & {"payload_mode", "fields", "acknowledged_fields"}):
+    only_adds_opt_ins = set(acknowledged) > set(endpoint.acknowledged_fields)
+    keeps_opt_ins = "acknowledged_fields" not in columns or only_adds_opt_ins
+    if keeps_opt_ins and not (is_new or columns.keys() & {"payload_mode", "fields"}):
         # A field that became personal after the owner opted in is withheld, and does not block other edits.
         requested_before = _list_requested_personal_fields(mode, endpoint.events, selected_paths)
         missing = [name for name in missing if name not in requested_before]

@@ -24,6 +24,13 @@ class PayloadVersion(NamedTuple):
     schema: int
 
 
+def is_downgrade(source: PayloadVersion, target: PayloadVersion, current_api: str) -> bool:
+    """Return whether the target is known to be older. Of two API versions, only the current one is newer."""
+    if source.schema != target.schema:
+        return source.schema > target.schema
+    return source.api == current_api != target.api
+
+
 @dataclass(frozen=True, slots=True)
 class PinnedVersions:
     """The versions at the time an endpoint was pinned.

@@ -74,7 +74,7 @@ def _find_lost_redactions(
     yield from (
         f"{name}: {path} is no longer redacted" for path in old["redacted"] if path not in still_covered
     )
-    if "schema" not in new:
+    if "schema" not in old or "schema" not in new:
         return
     gone = {path for path in still_covered if not _declares(new, path)} - set(new.get("redacted", ()))
     new_fields = {path for path in new.get("redacted", ()) if not _declares(old, path)}

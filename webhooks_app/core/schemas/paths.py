@@ -3,7 +3,8 @@
 At a list, the rest of a path applies to the list's items.
 """
 
-from collections.abc import Collection, Mapping
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 from .refs import CHOICES, DEFS, ROOT, Schema, map_subschemas, resolve, unique_name, with_definitions
@@ -36,6 +37,24 @@ def contains_path(root: Schema, path: str) -> bool:
         if "$ref" in node:
             pending.append((resolve(node["$ref"], root), remaining_path))
     return False
+
+
+def iter_paths(root: Schema) -> Iterator[str]:
+    """Yield the paths of the declared properties, shortest first. For a recursive schema, this never ends."""
+    pending: deque[tuple[Any, str]] = deque([(root, "")])
+    seen = set()
+    while pending:
+        node, prefix = pending.popleft()
+        if not isinstance(node, Mapping) or (id(node), prefix) in seen:
+            continue
+        seen.add((id(node), prefix))
+        for name, child in node.get("properties", {}).items():
+            yield prefix + name
+            pending.append((child, f"{prefix}{name}."))
+        pending += [(node.get(keyword), prefix) for keyword in _SAME_PATH]
+        pending += [(child, prefix) for keyword in _SAME_PATH_LISTS for child in node.get(keyword, ())]
+        if "$ref" in node:
+            pending.append((resolve(node["$ref"], root), prefix))
 
 
 def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:

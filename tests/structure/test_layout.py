@@ -16,6 +16,7 @@ OTHER_FOLDERS = {
     "conformance",
     "e2e",
     "ecosystem",
+    "history",
     "hosts",
     "large_events",
     "manual",

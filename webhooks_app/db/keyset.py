@@ -191,9 +191,11 @@ def skip_other_periods(
             if (first := find_previous(None)) is None:
                 return Q(pk__in=()), None
             last = build_key_before(first)
-        condition, lowest = limiter(last, limit)
-        condition &= build_range_filter(keys, last, lowest)
-        if lowest and in_period is not None and in_period.filter(condition)[limit : limit + 1].exists():
+        listed, lowest = limiter(last, limit)
+        condition = listed & build_range_filter(keys, last, lowest)
+        # If the limiter lists the rows, their range can also contain many rows of other owners.
+        scanned = listed or condition
+        if lowest and in_period is not None and in_period.filter(scanned)[limit : limit + 1].exists():
             return condition, lowest
         if lowest is None or (following := find_previous(lowest[0])) is None:
             return condition, None

@@ -19,7 +19,8 @@ Two more methods let staff users see and search for names instead of IDs. A clas
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import lru_cache
@@ -38,6 +39,7 @@ from .db.transactions import Tx, open_cursor
 from .exceptions import Conflict
 from .models import Endpoint, Partner, Tenant
 from .models.endpoint import mark_namesakes
+from .runtime.logs import LogLimiter
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -48,6 +50,7 @@ _BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 # The retention period that is used when a tenant's period cannot be looked up. It is so long that none of the
 # tenant's data expires or is deleted.
 UNKNOWN_RETENTION_DAYS = 15_000
+_error_log = LogLimiter()
 
 
 class InvalidTenantRate(InvalidValue):
@@ -80,6 +83,16 @@ def _get_naming_method(name: str) -> Any:
     return getattr(_create_backend(current().TENANCY), name, None)
 
 
+@contextmanager
+def _use_naming_method(name: str) -> Iterator[Any]:
+    """Provide the method, or None. Its result can be lazy, so any error in the block is the class's."""
+    try:
+        yield _get_naming_method(name)
+    except Exception as error:
+        _mark_backend_error(error)
+        raise
+
+
 @lru_cache(maxsize=4)
 def _create_backend(path: str | None) -> Any:
     if path is None:
@@ -99,14 +112,35 @@ def _call_backend(backend: Any, method: str, *args: str | None) -> Any:
     try:
         return getattr(backend, method)(*args)
     except Exception as error:
-        if not is_tenancy_backend_error(error):
-            error.add_note(_BACKEND_ERROR_NOTE)
+        _mark_backend_error(error)
         raise
+
+
+def _mark_backend_error(error: Exception) -> None:
+    if not is_tenancy_backend_error(error):
+        error.add_note(_BACKEND_ERROR_NOTE)
 
 
 def is_tenancy_backend_error(error: Exception) -> bool:
     """Return whether the TENANCY class raised this exception."""
     return _BACKEND_ERROR_NOTE in getattr(error, "__notes__", ())
+
+
+@contextmanager
+def tolerate_tenancy_errors(alias: str, message: str, *args: object) -> Iterator[None]:
+    """Continue after the block if the TENANCY class fails in it, and keep an open transaction usable.
+
+    The pages and alerts that report a failing class must work without it. Each message is logged at most once
+    a minute.
+    """
+    try:
+        with nullcontext() if current().TENANCY is None else savepoint_if_atomic(alias):
+            yield
+    except Exception as error:
+        if not is_tenancy_backend_error(error):
+            raise
+        if _error_log.allow(message):
+            logger.exception(message, *args)
 
 
 def ask_backend_for_partner(backend: Any, tenant_id: str) -> str | None:
@@ -220,23 +254,15 @@ def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
 
 
 def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
-    """Return the tenants' display names, if the TENANCY class provides them.
-
-    An exception is only logged, because the alerts and pages that report a failing TENANCY class need names.
-    """
+    """Return the tenants' display names, if the TENANCY class provides them and does not fail."""
     if not tenant_ids:
         return {}
-    try:
-        method = _get_naming_method("names_of")
-        if method is None:
-            return {}
-        with savepoint_if_atomic(current().DATABASE):
-            names = method(tenant_ids)
-            # The keys can be primary keys, and the names can be lazy translations.
-            return {str(stringify_id(key)): str(name) for key, name in names.items() if name}
-    except Exception:
-        logger.exception("Could not look up the names of tenants. Their IDs are shown instead.")
-        return {}
+    message = "Could not look up the names of tenants. Their IDs are shown instead."
+    with tolerate_tenancy_errors(current().DATABASE, message), _use_naming_method("names_of") as method:
+        names = {} if method is None else method(tenant_ids)
+        # The keys can be primary keys, and the names can be lazy translations.
+        return {str(stringify_id(key)): str(name) for key, name in names.items() if name}
+    return {}
 
 
 def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:
@@ -258,18 +284,13 @@ def find_tenants(alias: str, text: str, limit: int) -> list[str]:
 
 def find_tenants_by_name(text: str, limit: int) -> list[str]:
     """Search for tenants through the TENANCY class. A missing or failing search finds nothing."""
-    try:
-        method = _get_naming_method("find_tenants")
-        if method is None:
-            return []
-        with savepoint_if_atomic(current().DATABASE):
-            found = method(text)
-            if isinstance(found, QuerySet):  # Iterating over it would load all of its rows.
-                found = found[:limit]
-            return [str(stringify_id(tenant_id)) for tenant_id in islice(found, limit)]
-    except Exception:
-        logger.exception("Could not search for tenants by name.")
-        return []
+    message = "Could not search for tenants by name."
+    with tolerate_tenancy_errors(current().DATABASE, message), _use_naming_method("find_tenants") as method:
+        found = [] if method is None else method(text)
+        if isinstance(found, QuerySet):  # Iterating over it would load all of its rows.
+            found = found[:limit]
+        return [str(stringify_id(tenant_id)) for tenant_id in islice(found, limit)]
+    return []
 
 
 def resolve_tenant_rate(tenant_id: str | None, stored_rate: Rate | None = None) -> Rate | None:
@@ -293,14 +314,9 @@ def resolve_tenant_rate(tenant_id: str | None, stored_rate: Rate | None = None) 
 
 def find_tenant_rate(alias: str, tenant_id: str | None, stored_rate: Rate | None) -> Rate | None:
     """Like `resolve_tenant_rate()`, but for a report, which continues without the rate if the class fails."""
-    try:
-        if not hasattr(get_tenancy_backend(), RATE_METHOD):
-            return stored_rate
-        with savepoint_if_atomic(alias):
-            return resolve_tenant_rate(tenant_id, stored_rate)
-    except Exception:
-        logger.exception("Could not look up the rate limit of tenant %r.", tenant_id)
-        return None
+    with tolerate_tenancy_errors(alias, "Could not look up the rate limit of tenant %r.", tenant_id):
+        return resolve_tenant_rate(tenant_id, stored_rate)
+    return None
 
 
 RetentionLookup = Callable[[str | None], int]
@@ -350,13 +366,11 @@ def _resolve_days_or_keep_data(tenant_id: str | None) -> int:
 
 
 def find_retention_days(alias: str, tenant_id: str | None) -> int | None:
-    """Like `load_retention_days()`, but log an exception and return None."""
-    try:
-        with savepoint_if_atomic(alias):
-            return load_retention_days(alias, tenant_id)
-    except Exception:
-        logger.exception("Could not look up the retention period of tenant %r. Its data is kept.", tenant_id)
-        return None
+    """Like `load_retention_days()`, but return None if the TENANCY class fails."""
+    message = "Could not look up the retention period of tenant %r. Its data is kept."
+    with tolerate_tenancy_errors(alias, message, tenant_id):
+        return load_retention_days(alias, tenant_id)
+    return None
 
 
 def load_retention_days(alias: str, tenant_id: str | None) -> int:

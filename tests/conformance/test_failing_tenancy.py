@@ -17,8 +17,12 @@ from tests.support.api.every import ALL, ids_of
 from tests.support.api.fixtures import api, tenants
 from tests.support.pages.portal import all_states, paths, text_of
 from tests.support.pages.portal_fixtures import _resolver, _worker, visitor
+from webhooks_app import emit, tenancy
+from webhooks_app.actions.deliveries.outbox_events import search_outboxes
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import Delivery, Downtime, Endpoint, Event
+from webhooks_app.ops.holds import find_suspended
+from webhooks_app.ops.undelivered import outbox
 from webhooks_app.tenancy import BACKEND_METHODS, NAMING_METHODS
 from webhooks_app.worker import inline
 
@@ -181,6 +185,7 @@ def test_empty_search_logs_why_it_names_no_retention_period(endpoint, staff, vis
     }
     for url, client in searches.items():
         caplog.clear()
+        tenancy._error_log.clear()
         assert "10 days" not in text_of(client.get(url))
         assert "Could not look up the retention period of tenant 'acme'" in caplog.text, url
 
@@ -247,3 +252,25 @@ def test_recovery_waits_for_the_retention_period(endpoint, clock):
     clock.advance(hours=1)
     inline.run_jobs()
     assert failed.get().occurred_at == now - timedelta(days=20)
+
+
+@pytest.mark.parametrize(
+    ("method", "report"),
+    [
+        ("partner_of", lambda endpoint: search_outboxes(rows.OPERATOR, "1001", None)),
+        ("partner_of", lambda endpoint: outbox._PartnerLookup("default")["acme"]),
+        ("is_suspended", lambda endpoint: find_suspended("default", [endpoint])),
+        ("retention_days", lambda endpoint: tenancy.find_retention_days("default", "acme")),
+        ("names_of", lambda endpoint: tenancy.load_tenant_names(["acme"])),
+        ("find_tenants", lambda endpoint: tenancy.find_tenants_by_name("Acme", 10)),
+    ],
+)
+def test_report_logs_a_failure_once_and_keeps_its_transaction(endpoint, monkeypatch, caplog, method, report):
+    emit("order.paid", {}, tenant="acme", subject="order 1001")
+    monkeypatch.setattr(Tenancy, "failing", method)
+    tenancy._error_log.clear()
+    with transaction.atomic():
+        for _ in range(3):
+            report(endpoint)
+        assert Endpoint.objects.exists()
+    assert ["missing_accounts" in str(record.exc_info[1]) for record in caplog.records] == [True]

@@ -8,7 +8,6 @@ of its ordering group is not due. Rate limits need their buckets, which `undeliv
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import reduce
@@ -23,10 +22,9 @@ from ..core.monitoring.progress import Reason
 from ..core.pull import NOT_POLLED as NOT_POLLED_WARNING
 from ..core.pull import PULL
 from ..core.retries.breaker import CLOSED
-from ..db.callbacks import savepoint_if_atomic
 from ..destinations.kinds import get_batch_limits
 from ..models import Endpoint
-from ..tenancy import build_suspension_filter, has_tenancy_backend, is_suspended
+from ..tenancy import build_suspension_filter, has_tenancy_backend, is_suspended, tolerate_tenancy_errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +132,7 @@ def find_suspended(alias: str, endpoints: Sequence[Endpoint]) -> set[int]:
     endpoint_ids = {endpoint.pk for endpoint in endpoints}
     owners = {(endpoint.tenant_id, endpoint.partner_id) for endpoint in endpoints}
     if len(owners) == 1 and has_tenancy_backend():
-        with suppress(Exception), savepoint_if_atomic(alias):  # The pages report a failing class separately.
+        with tolerate_tenancy_errors(alias, "Could not look up whether an owner is suspended."):
             if is_suspended(*owners.pop()):
                 return endpoint_ids
     suspended = Endpoint.objects.using(alias).filter(build_suspended_filter(alias), pk__in=endpoint_ids)

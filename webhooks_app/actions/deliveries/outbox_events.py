@@ -15,7 +15,7 @@ from ...db.transactions import open_cursor
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
 from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
-from ...tenancy import is_tenancy_backend_error, load_partner_id, load_partner_ids
+from ...tenancy import load_partner_id, load_partner_ids, tolerate_tenancy_errors
 from ..access.actor import VIEW_EVENT, Actor, find_missing_permissions
 from ..access.visible import (
     get_event,
@@ -165,13 +165,14 @@ def _load_unstored(events: Sequence[Event]) -> list[Event]:
     stored = Event.objects.filter(public_id__in=[event.public_id for event in events])
     stored_ids = set(stored.values_list("public_id", flat=True))
     unstored = [event for event in events if event.public_id not in stored_ids]
-    try:
-        with open_cursor(conf.current().DATABASE) as tx:
-            partners = load_partner_ids(tx, {event.tenant_id for event in unstored if event.tenant_id})
-    except Exception as error:  # The failure of this lookup can be the reason why the events wait.
-        if not is_tenancy_backend_error(error):
-            raise
-        partners = {}
+    alias = conf.current().DATABASE
+    partners: dict[str, str] = {}
+    # The failure of this lookup can be the reason why the events wait.
+    with (
+        tolerate_tenancy_errors(alias, "Could not look up the partners of events."),
+        open_cursor(alias) as tx,
+    ):
+        partners = load_partner_ids(tx, {event.tenant_id for event in unstored if event.tenant_id})
     for event in unstored:
         event.partner_id = partners.get(event.tenant_id or "")
     return unstored

@@ -15,7 +15,7 @@ from ...db.callbacks import savepoint_if_atomic
 from ...models import Endpoint, OutboxEntry
 from ...pipeline.events.subscriptions import build_subscription
 from ...pipeline.fan_out.entries import MAX_FAILURES, inspect_outbox
-from ...tenancy import is_tenancy_backend_error, load_partner_id
+from ...tenancy import load_partner_id, tolerate_tenancy_errors
 
 # The number of entries that are read for each tenant, and for all partner and platform endpoints together.
 MAX_READ_ENTRIES: Final = 200
@@ -118,10 +118,7 @@ class _PartnerLookup(dict[str | None, str | None]):
         self._alias = alias
 
     def __missing__(self, tenant_id: str) -> str | None:
-        try:
+        self[tenant_id] = None
+        with tolerate_tenancy_errors(self._alias, "Could not look up the partner of tenant %r.", tenant_id):
             self[tenant_id] = load_partner_id(self._alias, tenant_id)
-        except Exception as error:
-            if not is_tenancy_backend_error(error):
-                raise
-            self[tenant_id] = None
         return self[tenant_id]

@@ -23,6 +23,7 @@ PAGES = [
     "howto/pull.md",
     "reference/emit.md",
     "reference/model-events.md",
+    "reference/personal-data.md",
 ]
 # Any other block counts as Python, including one that is marked `py` or is not marked at all.
 OTHER_LANGUAGES = {"css", "django", "html", "json", "jsx", "sh"}

@@ -114,34 +114,6 @@ def test_subscribers_get_a_renamed_type_with_their_opt_ins(order_paid, run_examp
     assert deliver() == [("order.settled", PAID)]
 
 
-def test_endpoint_receives_a_personal_field_after_opting_in(order_paid, run_example, deliver):
-    endpoint = EndpointFactory(tenant_id="acme", events=["order.paid"])
-    emit_for("acme", data=PAID)
-    assert deliver() == [("order.paid", {"order_id": 7, "total": "12.50"})]
-    run_example("howto/personal-data.md", "acknowledged_fields").send_email_addresses(endpoint)
-    emit_for("acme", data=PAID)
-    assert deliver() == [("order.paid", PAID)]
-
-
-def test_redaction_drops_and_hashes_fields(run_example, deliver):
-    run_example("howto/personal-data.md", "REDACT")
-    EndpointFactory(tenant_id="acme")
-    emit_for("acme", 2, data={"customer": {"phone": "555-0100", "email": "buyer@example.com"}})
-    (_, first), (_, second) = deliver()
-    assert first == second
-    assert list(first["customer"]) == ["phone"]
-    assert "555-0100" not in first["customer"]["phone"]
-
-
-def test_deletion_is_announced_while_no_worker_runs(run_example, customer, deliver):
-    example = run_example("howto/personal-data.md", "def delete_account")
-    account_id = str(customer.pk)
-    EndpointFactory(tenant_id=None, events=["account.*", "order.*"])
-    emit_for(account_id)
-    example.delete_account(customer)
-    assert deliver() == [("account.deleted", {"account_id": account_id})]
-
-
 def test_endpoint_receives_only_large_orders_from_its_channel(run_example, deliver):
     run_example("howto/filters.md", "create_endpoint(")
     emit_for("acme", data={"total": "99.00"}, channels=["eu"])

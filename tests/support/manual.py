@@ -1,5 +1,6 @@
 """Read the code blocks of the manual, so that tests run what the pages show."""
 
+import json
 import re
 import textwrap
 from dataclasses import dataclass
@@ -11,6 +12,8 @@ CODE_BLOCK = re.compile(
 )
 # A first line such as `# shop/apps.py`, `{# templates/base.html #}` or `/* static/theme.css */`.
 FILE_COMMENT = re.compile(r"(?:#|\{#|/\*) ([\w/-]+\.\w+)(?: #\}| \*/)?\n")
+# A JSON object that is a whole code block, or a whole cell of a table.
+PAYLOAD = re.compile(r"```json\n(.*?)```|\| `(\{[^`]*\})` (?=\|)", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -59,3 +62,10 @@ def find_example(page, text):
     examples = [example for example in read_examples(page) if text in example.source]
     assert len(examples) == 1, f"{len(examples)} code blocks of {page} contain {text!r}."
     return examples[0]
+
+
+def read_payloads(page, heading):
+    """Return the JSON objects that a page shows between a heading and the next one, in their order."""
+    text = (DOCS / page).read_text("utf-8")
+    section = re.search(rf"(?ms)^##+ {re.escape(heading)}\n(.*?)(?=^##+ |\Z)", text)[1]
+    return [json.loads(block or cell) for block, cell in PAYLOAD.findall(section)]

@@ -22,6 +22,7 @@ PAGES = [
     "howto/portal.md",
     "howto/pull.md",
     "reference/emit.md",
+    "reference/event-types.md",
     "reference/model-events.md",
     "reference/personal-data.md",
 ]

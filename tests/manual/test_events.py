@@ -9,7 +9,7 @@ from asgiref.sync import async_to_sync
 from django.core.management import CommandError, call_command
 from django.db import transaction
 
-from tests.support.manual import find_example
+from tests.support.manual import find_example, read_payloads
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import headers_of, reply
 from webhooks_app import endpoints, event_type, event_types
@@ -85,12 +85,13 @@ def test_commands_detect_a_breaking_change(order_paid, monkeypatch, tmp_path):
 def test_converter_keeps_a_pinned_endpoint_on_its_version(order_paid, run_example, start_app, deliver):
     run_example("howto/event-types.md", "def convert")
     run_example("howto/event-types.md", "PAYLOAD_CONVERTER")
-    pinned = endpoints.update(EndpointFactory(tenant_id="pinned"), api_version="latest")
+    pinned = EndpointFactory(tenant_id="pinned")
+    run_example("howto/event-types.md", "def keep_current_payloads").keep_current_payloads(pinned)
     endpoints.update(pinned, payload_mode="fat", acknowledged_fields=["order.paid:email"])
     EndpointFactory(tenant_id="current")
     event_types._types.clear()
     start_app(run_example("howto/event-types.md", "OrderPaidV2"))
-    data = {"order_id": 7, "amount": "12.50", "contact": PAID["email"]}
+    data, converted = read_payloads("howto/event-types.md", "Change a payload")
     emit_for("current", data=data)
     assert deliver() == [("order.paid", {"order_id": 7, "amount": "12.50"})]
     emit_for("pinned", data=data)
@@ -98,7 +99,40 @@ def test_converter_keeps_a_pinned_endpoint_on_its_version(order_paid, run_exampl
     example = run_example("howto/event-types.md", "def copy_opt_ins")
     example.copy_opt_ins({"order.paid:email": "order.paid:contact"})
     emit_for("pinned", data=data)
-    assert deliver() == [("order.paid", PAID)]
+    assert deliver() == [("order.paid", converted)]
+
+
+def test_opt_ins_are_copied_while_another_personal_field_is_added(order_paid, run_example, deliver):
+    endpoint = EndpointFactory(tenant_id="acme")
+    endpoints.update(endpoint, payload_mode="fat", acknowledged_fields=["order.paid:email"])
+    event_types._types.clear()
+    event_type("order.paid", version=2, personal=["contact", "email", "phone"])
+    example = run_example("howto/event-types.md", "def copy_opt_ins")
+    example.copy_opt_ins({"order.paid:email": "order.paid:contact"})
+    emit_for("acme", data={"contact": PAID["email"], "phone": "555-0100"})
+    assert deliver() == [("order.paid", {"contact": PAID["email"]})]
+
+
+def test_sensitive_type_needs_its_permission(run_example, start_app, client, capsys):
+    start_app(run_example("howto/event-types.md", "message.received"))
+    command = shlex.split(find_example("howto/event-types.md", "webhooks_apikey").source)[2:]
+
+    def subscribe(*arguments):
+        call_command(*arguments)
+        headers = {"Authorization": f"Bearer {capsys.readouterr().out.strip()}"}
+        body = {"url": "https://hooks.example.com/in", "events": ["message.*"]}
+        return client.post("/webhooks/v1/webhooks", body, "application/json", headers=headers).status_code
+
+    assert subscribe(*command[:-2]) == 403
+    assert subscribe(*command) == 201
+
+
+def test_renamed_type_is_emitted_under_both_names(run_example, start_app, deliver):
+    start_app(run_example("howto/event-types.md", "retired=True"))
+    EndpointFactory(tenant_id="acme", events=["invoice.*"], ordering="fifo")
+    example = run_example("howto/event-types.md", "def announce_invoice")
+    example.announce_invoice("acme", {"number": 7, "email": PAID["email"]})
+    assert deliver() == [("invoice.issued", {"number": 7}), ("invoice.sent", {"number": 7})]
 
 
 @pytest.mark.parametrize("pattern", ["order.paid", "order.*", "*"])

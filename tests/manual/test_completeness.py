@@ -23,6 +23,7 @@ PAGES = [
     "howto/pull.md",
     "reference/emit.md",
     "reference/event-types.md",
+    "reference/limits.md",
     "reference/model-events.md",
     "reference/personal-data.md",
 ]

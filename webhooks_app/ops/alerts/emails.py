@@ -144,7 +144,7 @@ def _send(message: mail.EmailMessage) -> Rejections:
     # Django 6.1 adds `mailers` and deprecates `get_connection()`.
     mailer: Any = mail.mailers.default if hasattr(mail, "mailers") else mail.get_connection()
     if getattr(mailer, "timeout", TIMEOUT_SECONDS) is None:
-        mailer.timeout = TIMEOUT_SECONDS  # Without EMAIL_TIMEOUT, Django waits indefinitely.
+        mailer.timeout = TIMEOUT_SECONDS  # By default, Django waits indefinitely.
     if not isinstance(mailer, smtp.EmailBackend):
         mailer.send_messages([message])
         return {}

@@ -6,16 +6,26 @@ from uuid import uuid4
 import pytest
 from django.contrib.auth import get_user_model
 from django.db import models, transaction
+from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
 from tests.support.pages import rows
-from tests.support.pages.admin import list_url, listed, missed_url, page_url, settings_url, verb_url
+from tests.support.pages.admin import (
+    fields_of,
+    list_url,
+    listed,
+    missed_url,
+    page_url,
+    settings_url,
+    verb_url,
+)
 from tests.support.pages.portal import text_of
 from webhooks_app import conf, emit
 from webhooks_app.actions.access.api_keys import create_api_key
+from webhooks_app.actions.deliveries import search
 from webhooks_app.admin import audit
 from webhooks_app.checks.integrations import check_tenancy
-from webhooks_app.models import AuditEntry, Delivery, Event, Partner, Tenant
+from webhooks_app.models import ApiKey, AuditEntry, Delivery, Event, Partner, Tenant
 from webhooks_app.tenancy import load_retention, load_retention_days
 from webhooks_app.worker import inline
 
@@ -98,6 +108,62 @@ def test_tenant_id_is_not_part_of_another_tenants_name(boss, monkeypatch):
     rows.inbound(tenant_id="12")
     own = rows.inbound(tenant_id="7")
     assert listed(boss, "inboundevent", q="tenant:7") == [own.pk]
+
+
+def list_warnings(response):
+    return [str(message) for message in response.context["messages"] if message.level_tag == "warning"]
+
+
+UNKNOWN = 'The tenant ID "{}" matches no known tenant or event. IDs are case-sensitive.'
+BIRCH = UNKNOWN.format("Birch") + ' The ID of Birch Ltd is "2".'
+
+
+@pytest.mark.parametrize(
+    ("tenant_id", "warnings"),
+    [
+        ("Birch", [BIRCH]),
+        ("ACME", [UNKNOWN.format("ACME")]),
+        ("acme", []),
+        ("only-events", []),
+        ("3", []),
+    ],
+)
+def test_adding_a_tenant_warns_about_an_unknown_id(boss, tenant_id, warnings):
+    rows.endpoint(tenant_id="acme")
+    rows.event(tenant_id="only-events")
+    response = boss.post(list_url("tenant") + "add/", {"id": tenant_id}, follow=True)
+    assert Tenant.objects.get().pk == tenant_id
+    assert list_warnings(response) == warnings
+
+
+@pytest.mark.parametrize(("tenant_id", "warnings"), [("Birch", [BIRCH]), ("2", []), ("new", [])])
+def test_key_and_link_warn_only_about_a_name_in_place_of_an_id(boss, tenant_id, warnings):
+    key = {"name": "Sync", "scope": "tenant", "scope_id": tenant_id, "permissions": ["webhooks:read"]}
+    for url, values in (
+        (list_url("apikey") + "add/", key),
+        (reverse("admin:webhooks_app_endpoint_portal_link"), {"tenant_id": tenant_id}),
+    ):
+        response = boss.post(url, fields_of(boss.get(url).text, **values))
+        assert list_warnings(response) == warnings
+    assert ApiKey.objects.filter(scope_id=tenant_id).count() == 2
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("birch 1001", "birch *1001*"),
+        ("1001 birch", "*1001* birch"),
+        ("1001 2", "*1001* 2"),
+        ("birch 1001 order.*", "birch *1001* order.*"),
+    ],
+)
+def test_advised_search_keeps_the_customer(boss, monkeypatch, text, advice):
+    monkeypatch.setattr(search, "RECENT_EVENTS", 1)
+    own = [rows.event(tenant_id="2", subject=subject).pk for subject in ("part 1001 of 7", "order 1001")]
+    for _ in range(2):
+        rows.event(tenant_id="3", subject="order 1001")
+    assert f"enter {advice}" in text_of(boss.get(list_url("event"), {"q": text}))
+    assert sorted(listed(boss, "event", q=advice)) == own
 
 
 def test_pages_show_the_name(boss, delivery):

@@ -131,6 +131,20 @@ def test_every_page_that_names_a_tenant_links_to_it(boss, tenant_id):
     assert boss.get(find_link(boss.get(link), "Tenant settings")).context["original"].pk == tenant_id
 
 
+@pytest.mark.parametrize("tenant_id", ["acme", "a&b=c/d #1"])
+def test_page_links_to_a_prefilled_tenant_form(boss, staff, tenant_id):
+    rows.endpoint(tenant_id=tenant_id)
+    query = {"tenant": tenant_id}
+    url = find_link(boss.get(PAGE, query), "Add tenant settings")
+    response = boss.post(url, fields_of(boss.get(url).text, rate_per_second="300"), follow=True)
+    assert Tenant.objects.values_list("pk", "rate_per_second").get() == (tenant_id, 300)
+    assert [message.level_tag for message in response.context["messages"]] == ["success"]
+    assert "a retention period, a rate limit or a suspension" in response.text
+    assert "Add tenant settings" not in boss.get(PAGE, query).text
+    # This user cannot see that the row exists.
+    assert "Add tenant settings" not in staff("view_endpoint", "add_tenant").get(PAGE, query).text
+
+
 def test_search_opens_a_customer_only_if_it_names_one(boss, staff):
     for tenant_id in ("acme", "Elm", "ELM", "Jörg"):
         rows.endpoint(tenant_id=tenant_id)

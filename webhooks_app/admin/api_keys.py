@@ -18,7 +18,7 @@ from ..models import ApiKey, Endpoint
 from ..pages.forms import SplitTimestampField, add_action_errors
 from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
 from .columns import get_stored_text, time_column
-from .customer_names import find_customers
+from .customer_names import find_customers, warn_about_unknown_tenant
 from .forms import ActionForm
 from .pages import render_model_form, render_secret_page
 
@@ -147,6 +147,8 @@ class ApiKeyAdmin(ReadOnlyAdmin):
                 add_action_errors(form, error)
             else:
                 self.log_addition(request, created.api_key, [{"added": {}}])
+                if tenant_id := self.get_tenant_id(created.api_key):
+                    warn_about_unknown_tenant(request, tenant_id, only_names=True)
                 return render_secret_page(self, request, created.api_key, label="API key", secret=created.key)
         return render_model_form(self, request, form, ((None, {"fields": FIELDS}),))
 

@@ -4,9 +4,16 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
 
+from django.contrib import messages
+from django.http import HttpRequest
+
+from ..actions.endpoints.advice import describe_unknown_tenant
+from ..core.text.readable import make_readable
+from ..models import Endpoint, Event
 from ..tenancy import find_tenants_by_name, load_tenant_names
 
 MAX_MATCHED_CUSTOMERS: Final = 50
+MAX_SUGGESTED_CUSTOMERS: Final = 3
 
 
 class CustomerNames:
@@ -33,3 +40,17 @@ def get_name_or_id(tenant_id: str) -> str:
 def find_customers(name: str) -> list[str]:
     """Return the IDs of the tenants whose names match a search."""
     return find_tenants_by_name(name, MAX_MATCHED_CUSTOMERS)
+
+
+def warn_about_unknown_tenant(request: HttpRequest, tenant_id: str, *, only_names: bool = False) -> None:
+    """Warn if an entered ID has no endpoint, event or name.
+
+    With `only_names`, warn only if it matches a customer's name, because a new customer's ID is unknown too.
+    """
+    is_used = any(model.objects.filter(tenant_id=tenant_id).exists() for model in (Endpoint, Event))
+    if is_used or load_tenant_names({tenant_id}):
+        return
+    names = load_tenant_names(find_tenants_by_name(tenant_id, MAX_SUGGESTED_CUSTOMERS))
+    if names or not only_names:
+        hints = [f'The ID of {name} is "{other_id}".' for other_id, name in names.items()]
+        messages.warning(request, make_readable(" ".join([describe_unknown_tenant(tenant_id), *hints])))

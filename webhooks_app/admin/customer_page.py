@@ -87,6 +87,7 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
         "title": make_readable(str(name or tenant_id)),
         "tenant_id": tenant_id,
         "tenant": tenant,
+        "may_add_tenant": tenant is None and _may_add_tenant(model_admin, request),
         "now": now,
         "rows": rows,
         "endpoint_count": endpoint_count,
@@ -119,6 +120,14 @@ def _select_visible(model_admin: WebhooksAdmin, request: HttpRequest, model: typ
     if site.is_registered(model) and (other := site.get_model_admin(model)).has_view_permission(request):
         return other.get_queryset(request)
     return model._default_manager.none()
+
+
+def _may_add_tenant(model_admin: WebhooksAdmin, request: HttpRequest) -> bool:
+    """Return whether the user can add a Tenant row, and would see an existing one."""
+    if not model_admin.admin_site.is_registered(Tenant):
+        return False
+    tenant_admin = model_admin.admin_site.get_model_admin(Tenant)
+    return tenant_admin.has_view_permission(request) and tenant_admin.has_add_permission(request)
 
 
 def _choose_endpoints(endpoints: QuerySet[Endpoint], count: int, now: datetime) -> list[Endpoint]:

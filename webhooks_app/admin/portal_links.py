@@ -16,7 +16,7 @@ from ..pages.endpoint_form.base import Data, Fields, SectionedForm, Values
 from ..pages.endpoint_form.fields import SelectField
 from ..routing import PORTAL, is_included
 from .base import WebhooksAdmin, staff_actor
-from .customer_names import get_name_or_id
+from .customer_names import get_name_or_id, warn_about_unknown_tenant
 from .endpoint_sections import OwnerSection
 from .pages import render
 
@@ -74,6 +74,8 @@ def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) ->
         except ConfigurationError as error:
             form.add_error(None, str(error))
         else:
+            if values.get("tenant_id"):
+                warn_about_unknown_tenant(request, values["tenant_id"], only_names=True)
             url = urljoin(conf.current().SITE_URL or request.build_absolute_uri("/"), path)
             # Render inside the view, where sensitive_variables() hides the link from error reports.
             return render(

@@ -27,7 +27,7 @@ from ..pages import texts
 from ..pages.forms import SplitTimestampField, TrimMixin
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
-from .customer_names import find_customers
+from .customer_names import find_customers, warn_about_unknown_tenant
 from .pages import handle_action_page
 from .tenant_removal import REMOVAL_PERMISSIONS, REMOVE
 
@@ -192,6 +192,12 @@ class TenantAdmin(OwnerAdmin):
         if not self.has_remove_permission(request):
             raise PermissionDenied
         return handle_action_page(self, request, REMOVE, initial={"tenant": request.GET.get("tenant")})
+
+    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
+        """Save the row, and warn if a new one seems to belong to no customer."""
+        if not change:
+            warn_about_unknown_tenant(request, obj.pk)
+        super().save_model(request, obj, form, change)
 
     def get_tenant_id(self, row: Tenant) -> str:
         """Return the tenant's own ID."""

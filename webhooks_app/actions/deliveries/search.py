@@ -122,9 +122,15 @@ def search_events(
     warning = translatable(
         "Older events were looked up in an index, which lacks the words in the middle of a subject. To "
         "search whole subjects, enter {search}",
-        search=f"*{' '.join(words)}*",
+        search=_add_wildcards(words, tenants or {}),
     )
     return replace(matches, warnings=(warning,))
+
+
+def _add_wildcards(words: Sequence[str], tenants: Mapping[str, Sequence[str]]) -> str:
+    """Return the same search for whole subjects. A word with a `*` names no tenant, so only one gets it."""
+    chosen = max(reversed(words), key=lambda word: (not tenants.get(word), has_digit(word)))
+    return " ".join(f"*{word}*" if word == chosen else word for word in words)
 
 
 def _has_wildcard(words: Sequence[str]) -> bool:

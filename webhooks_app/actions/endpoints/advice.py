@@ -192,7 +192,12 @@ def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
         return
     events = Event.objects.using(alias).filter(tenant_id=tenant_id)
     if not tenants.filter(pk=tenant_id).exists() and not events.exists():
-        yield f'The tenant ID "{tenant_id}" matches no known tenant or event. IDs are case-sensitive.'
+        yield describe_unknown_tenant(tenant_id)
+
+
+def describe_unknown_tenant(tenant_id: str) -> str:
+    """Return the warning about a tenant ID that may be mistyped."""
+    return f'The tenant ID "{tenant_id}" matches no known tenant or event. IDs are case-sensitive.'
 
 
 def get_tenant_case_warnings(tenant_id: str | None) -> Iterator[str]:

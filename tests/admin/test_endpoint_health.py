@@ -78,7 +78,7 @@ def test_page_shows_all_health_fields(boss: Client) -> None:
         "failure warnings: 1, redirect",
         "not applicable under this policy",
         "50.0% of 2 since",
-        "now 480 ms, p50 40 ms, p95 15,000 ms, p99 15,000 ms",
+        "now 480 ms, p50 40 ms, p95 15 s, p99 15 s",
         "1× timeout, ",
         "node-1-3f2a9c1b",
         "1, due for 1",

@@ -127,7 +127,8 @@ def test_overview_without_problems(boss: Client) -> None:
     state(endpoint, last_success_at=NOW)
     page_text = text(boss)
     assert "No endpoints are failing" in page_text
-    assert "Events are being processed without delay." in page_text
+    assert "No problem was found in this installation." in page_text
+    assert "without delay" not in page_text
     assert "Send test event" not in page_text
 
 

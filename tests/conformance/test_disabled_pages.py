@@ -16,7 +16,8 @@ from webhooks_app.models import Job
 from webhooks_app.notifications.incidents import send_owner_emails
 
 PROMISE = re.compile(
-    r"next attempt|retrying|being retried|to be sent|will be sent|send the held|\d+ waiting|\d+ due",
+    r"next attempt|waiting since|retrying|being retried|to be sent|will be sent|send the held"
+    r"|\d+ waiting|\d+ due",
     re.IGNORECASE,
 )
 WARNING = "will be missed unless the endpoint is enabled first"

@@ -11,6 +11,7 @@ from django.db.models import F
 from django.test import Client
 from django.urls import reverse
 from django.utils.html import strip_tags
+from django.utils.timezone import localtime
 
 from tests.conformance.driving import emit_event, now
 from tests.conformance.monitoring import Monitor
@@ -336,6 +337,74 @@ def test_open_batch_says_what_it_waits_for_until_it_is_sent(simulation, readers)
     assert_explained(readers, "")
 
 
+# --- Times in lists and banners
+
+
+def read_lists(readers):
+    """Return the lists that show a delivery of order 1001, or its event."""
+    return [
+        read(readers.support, list_url("delivery")),
+        read(readers.support, list_url("delivery") + "?q=1001"),
+        read(readers.support, list_url("event") + "?q=1001"),
+        read(readers.customer, reverse("webhooks_portal:deliveries") + "?q=1001"),
+    ]
+
+
+@pytest.mark.parametrize(("seconds", "is_late"), [(0, False), (9, False), (10, True), (540, True)])
+def test_late_row_says_when_it_arrived(simulation, readers, seconds, is_late):
+    simulation.subscribe("standard")
+    simulation.subscribe("standard")
+    simulation.emit(subject="order 1001")
+    delivery = Delivery.objects.latest("pk")
+    arrived_at = delivery.created_at + timedelta(seconds=seconds)
+    Delivery.objects.update(first_delivered_at=arrived_at, finished_at=arrived_at)
+    other_deliveries = readers.read_delivery()[0].partition("Other deliveries")[2]
+    for text in (*read_lists(readers), other_deliveries):
+        times = re.findall(r"Arrived .*?(\d\d:\d\d:\d\d)", text)
+        assert set(times) == ({f"{localtime(arrived_at):%H:%M:%S}"} if is_late else set())
+
+
+def test_resend_does_not_make_a_row_late(simulation, readers):
+    simulation.subscribe("standard")
+    simulation.emit(subject="order 1001")
+    Delivery.objects.update(finished_at=now() + timedelta(hours=1))
+    assert not any("Arrived" in text for text in read_lists(readers))
+
+
+@pytest.mark.parametrize(("minutes", "label"), [(-15, "waiting since"), (15, "next attempt")])
+@pytest.mark.parametrize("attempts", [0, 1])
+def test_next_attempt_is_never_in_the_past(simulation, readers, minutes, label, attempts):
+    endpoint = simulation.subscribe("standard")
+    emit_event(subject="order 1001")
+    inline.fan_out()
+    due_at = now() + timedelta(minutes=minutes)
+    Delivery.objects.update(due_at=due_at, attempts=attempts, priority=attempts, step=attempts)
+    texts = readers.read_delivery()
+    if attempts:
+        Delivery.objects.update(last_error="status_5xx")
+        all_deliveries, _, _, portal_search = read_lists(readers)
+        texts += [all_deliveries, portal_search, readers.read_endpoint(endpoint)[0]]
+    for text in texts:
+        found = re.findall(r"(waiting since|next attempt) .*?(\d\d:\d\d)", text.lower())
+        assert found == [(label, f"{localtime(due_at):%H:%M}")]
+        assert "waiting: waiting" not in text.lower()
+
+
+@pytest.mark.parametrize(
+    ("milliseconds", "text"),
+    [(999, "999 ms"), (1_000, "1 s"), (1_540, "1.5 s"), (4_043, "4 s"), (30_004, "30 s")],
+)
+def test_long_response_time_is_shown_in_seconds(simulation, readers, milliseconds, text):
+    simulation.subscribe("standard")
+    simulation.emit(subject="order 1001")
+    Attempt.objects.update(duration_ms=milliseconds)
+    all_deliveries, _, _, portal_search = read_lists(readers)
+    assert f" in {text} " in all_deliveries
+    assert f" in {text} " in portal_search
+    assert all(f"after {text} " in page for page in readers.read_delivery())
+    assert f" {text} " in read(readers.support, page_url("attempt", Attempt.objects.get().pk))
+
+
 # --- The concurrency limit
 
 
@@ -361,7 +430,7 @@ def start_backlog(simulation, events=12, subjects=12, state=None, **options):
 @pytest.mark.parametrize(
     ("options", "limit", "reason", "advice"),
     [
-        ({"max_in_flight": 2}, 2, "max_in_flight", "Support can raise it"),
+        ({"max_in_flight": 2}, 2, "max_in_flight", "The limit is at the endpoint"),
         ({"state": {"idle_latency_ms": 500}}, 4, "receiver_queue", "it needs more workers"),
         ({}, 4, "response_time", "Faster responses would help"),
         ({"ordering": "subject"}, 4, "response_time", "Faster responses would help"),
@@ -382,7 +451,7 @@ def test_concurrency_limit_is_explained(simulation, readers, options, limit, rea
     assert health["window"] == limit
     assert (health["limited_by"], health["cause"], health["undelivered"]["reason"]) == (None, None, "queued")
     for text in (*readers.read_endpoint(endpoint), *readers.read_delivery()):
-        assert f"concurrent requests are limited to {limit}, and a response takes about 2,000 ms." in text
+        assert f"concurrent requests are limited to {limit}, and a response takes about 2 s." in text
         assert advice in text
 
 
@@ -405,7 +474,30 @@ def test_min_in_flight_is_named_if_it_would_help(simulation, readers, options, i
     endpoint = start_backlog(simulation, **options)
     fix = readers.health(endpoint)["concurrency_hold"]["fix"]
     for text in (fix, *readers.read_endpoint(endpoint), *readers.read_delivery()):
-        assert ("min_in_flight" in text) == is_named
+        assert ("min_in_flight" in text or "Minimum concurrent requests" in text) == is_named
+
+
+@pytest.mark.parametrize(
+    ("options", "field", "label"),
+    [
+        ({"max_in_flight": 2}, "max_in_flight", "Maximum concurrent requests"),
+        ({}, "min_in_flight", "Minimum concurrent requests"),
+    ],
+)
+def test_staff_get_a_link_to_the_limit_and_customers_are_referred_to_support(
+    simulation, readers, options, field, label
+):
+    endpoint = start_backlog(simulation, **options)
+    settings_url = f"{admin_url(endpoint)}?tab=settings"
+    for url in (admin_url(endpoint), page_url("delivery", Delivery.objects.latest("pk").pk)):
+        html = readers.support.get(url).text
+        assert f'<a href="{settings_url}&amp;field={field}#{field}">{label}</a>' in html
+        assert "support can raise" not in html.lower()
+    assert f'<label for="{field}">{label}</label>' in readers.support.get(settings_url).text
+    fix = readers.health(endpoint)["concurrency_hold"]["fix"]
+    for text in (fix, readers.read_endpoint(endpoint)[1], readers.read_delivery()[1]):
+        assert "support can raise" in text.lower()
+        assert label not in text
 
 
 def assert_limit_is_not_blamed(readers, endpoint):

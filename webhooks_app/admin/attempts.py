@@ -197,7 +197,7 @@ class AttemptAdmin(ExportAdmin):
     @admin.display(description="duration")
     def duration(self, attempt: Attempt) -> str:
         """Return how long the request took."""
-        return f"{attempt.duration_ms:,} ms"
+        return texts.format_milliseconds(attempt.duration_ms)
 
     @admin.display(description="trigger")
     def trigger_name(self, attempt: Attempt) -> str:

@@ -97,6 +97,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "zone": timezone.get_current_timezone_name(),
         "delivery": delivery,
         "endpoint": endpoint,
+        "settings_url": display.settings_url(display.current_site(request), endpoint) if endpoint else "",
         "attempts": attempt_details,
         "cause": cause,
         "preview": request_display
@@ -120,7 +121,10 @@ def _describe_outcome(row: DeliveryRow, hold_reason: str, cause: str, now: datet
     if delivery.state == DELIVERED and delivery.finished_at:
         return format_html("Delivered {}", render_time(delivery.finished_at, now))
     if delivery.state == PENDING and delivery.due_at and not hold_reason:
-        return format_html("{}: next attempt {}", row.state_label, render_time(delivery.due_at, now))
+        due_time = render_time(delivery.due_at, now)
+        if delivery.due_at > now:
+            return format_html("{}: next attempt {}", row.state_label, due_time)
+        return format_html("Waiting since {}", due_time)
     if delivery.is_withdrawn:
         return row.response
     if delivery.state in {DELIVERED, CANCELLED}:

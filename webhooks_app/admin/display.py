@@ -43,6 +43,11 @@ def admin_url(site: AdminSite, view_name: str, *args: Any) -> str:
     return reverse(f"admin:webhooks_app_{view_name}", args=args, current_app=site.name)
 
 
+def settings_url(site: AdminSite, endpoint: Endpoint) -> str:
+    """Return the URL of an endpoint's settings tab."""
+    return f"{admin_url(site, 'endpoint_change', endpoint.pk)}?tab=settings"
+
+
 def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime, start: datetime | None = None) -> str:
     """Return the recovery page's URL, prefilled with `start` or else the last 24 hours."""
     since = texts.format_timestamp(start or max(now - timedelta(days=1), endpoint.created_at), seconds=True)
@@ -98,4 +103,4 @@ def format_attempt_result(attempt: Attempt) -> str:
     """Describe the result of an attempt in one line."""
     response = f"HTTP status {attempt.http_status}" if attempt.http_status else "no response"
     error = f" ({attempt.error})" if attempt.error else ""
-    return f"{attempt.status}: {response} after {attempt.duration_ms} ms{error}"
+    return f"{attempt.status}: {response} after {texts.format_milliseconds(attempt.duration_ms)}{error}"

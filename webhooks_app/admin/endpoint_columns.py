@@ -188,7 +188,11 @@ class EndpointColumns:
             "p95": percentiles.p95_ms,
             "p99": percentiles.p99_ms,
         }
-        parts = [f"{name} {value:,} ms" for name, value in milliseconds_by_label.items() if value is not None]
+        parts = [
+            f"{name} {texts.format_milliseconds(value)}"
+            for name, value in milliseconds_by_label.items()
+            if value is not None
+        ]
         return ", ".join(parts) or texts.EMPTY_VALUE
 
     @admin.display(description="recent errors")

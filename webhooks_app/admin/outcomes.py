@@ -29,6 +29,7 @@ from ..pages.deliveries import (
     summarize_response,
 )
 from ..pages.outcomes import choose_step, describe_reason
+from ..pages.waits import get_late_arrival
 from ..tenancy import attach_owner_names, load_tenant_names
 from . import display
 from .base import staff_actor
@@ -126,7 +127,7 @@ def _build_links(request: HttpRequest, outcome: Outcome) -> dict[str, str]:
     if outcome.delivery:  # Its page has the attempts, and the buttons to resend and replay it.
         links["View delivery"] = display.admin_url(site, "delivery_change", outcome.delivery.pk)
     if step == "settings":
-        links["Settings"] = f"{display.admin_url(site, 'endpoint_change', endpoint_pk)}?tab=settings"
+        links["Settings"] = display.settings_url(site, outcome.endpoint)
     elif step == "enable" and may_change:
         links["Enable"] = display.admin_url(site, "endpoint_verb", endpoint_pk, "enable")
     elif step == "recover" and may_change:
@@ -171,6 +172,15 @@ class EventSummary:
     def pills(self) -> list[tuple[Status, int]]:
         """The counts to emphasize. Other owners' counts are used if the customer needs no endpoint."""
         return self.counts or ([] if self.lacks_endpoint else self.other_counts)
+
+    @property
+    def late(self) -> list[Outcome]:
+        """The outcomes of `pills` that arrived noticeably after the event occurred."""
+        rows = list(filter(_is_own, self.outcomes)) or ([] if self.lacks_endpoint else self.outcomes)
+        times = [
+            (row, row.delivery and get_late_arrival(row.delivery, self.event.occurred_at)) for row in rows
+        ]
+        return [row for row, arrived_at in times if arrived_at]
 
     @property
     def common_reason(self) -> str:

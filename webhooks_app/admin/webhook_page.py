@@ -103,7 +103,7 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "state": endpoint.state,
         "disabled_reason": describe_disabled_reason(endpoint),
         "needs_test": is_unverified(endpoint.state),
-        "waiting_reason": get_waiting_reason(report.account),
+        "waiting_reason": get_waiting_reason(report.account, display.settings_url(site, endpoint)),
         "periods": PERIODS,
         "period": period,
         "period_key": period_key,

@@ -30,7 +30,7 @@ from ..models import Attempt, Delivery, Endpoint, Event
 from ..ops import holds
 from ..ops.outages import FailureExplainer
 from ..ops.undelivered.counts import RETRYING_DELIVERY, is_retrying
-from .texts import format_number, format_timestamp, isolate_bidi, translated
+from .texts import format_milliseconds, format_timestamp, isolate_bidi, translated
 
 # The CSS style of each display status, most important first.
 STATUS_STYLES = {
@@ -189,8 +189,8 @@ def summarize_response(
     if delivery.state == DELIVERED:
         if last_attempt is None or not last_attempt.http_status:
             return ""
-        return gettext("{status} in {duration} ms").format(
-            status=last_attempt.http_status, duration=format_number(last_attempt.duration_ms)
+        return gettext("{status} in {duration}").format(
+            status=last_attempt.http_status, duration=format_milliseconds(last_attempt.duration_ms)
         )
     if delivery.state == EXPIRED:
         return gettext("Expired before delivery.")

@@ -2,13 +2,14 @@
 
 import json
 import re
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from itertools import accumulate
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from django.utils.formats import date_format, number_format
-from django.utils.html import format_html
+from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import get_language_bidi, gettext, pgettext
@@ -44,6 +45,11 @@ def translated(text: str) -> str:
     return template.format(**parts) if parts else template
 
 
+def join_sentences(sentences: Iterable[str]) -> SafeString:
+    """Join sentences as HTML, escaping those that are plain text."""
+    return format_html_join(" ", "{}", ((sentence,) for sentence in sentences))
+
+
 def isolate_bidi(text: str) -> str:
     """Wrap text in Unicode isolates on right-to-left pages, so that it keeps its own direction."""
     return f"\u2068{text}\u2069" if get_language_bidi() else text
@@ -52,6 +58,15 @@ def isolate_bidi(text: str) -> str:
 def format_number(number: Any) -> str:
     """Format a number with the thousands separator of the active language, and a lower bound with "+"."""
     return number_format(number, force_grouping=True) + get_count_suffix(number)
+
+
+def format_milliseconds(milliseconds: int) -> str:
+    """Format a duration such as "120 ms", or from one second on, such as "1.5 s" or "4 s"."""
+    if milliseconds < 1000:
+        return gettext("%(duration)s ms") % {"duration": format_number(milliseconds)}
+    seconds = round(milliseconds / 1000, 1)
+    number = format_number(int(seconds) if seconds.is_integer() else seconds)
+    return gettext("%(duration)s s") % {"duration": number}
 
 
 MAX_BLOCK_LENGTH, MAX_ERROR_LENGTH, MAX_JSON_DEPTH = 20_000, 160, 20
@@ -180,6 +195,12 @@ def format_short_time(at: datetime, now: datetime) -> str:
 def render_time(at: datetime, now: datetime) -> SafeString:
     """Return a `<time>` element with the result of `format_short_time()`."""
     return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), format_short_time(at, now))
+
+
+def describe_due_time(due_at: datetime, now: datetime) -> SafeString:
+    """Say when a delivery's next attempt is, or since when it has been due."""
+    message = gettext("Next attempt %(time)s") if due_at > now else gettext("Waiting since %(time)s")
+    return insert_time(message, due_at, now)
 
 
 def insert_time(message: str, at: datetime, now: datetime) -> SafeString:

@@ -13,6 +13,7 @@ from ..models import Delivery, Endpoint
 from ..ops.undelivered.account import load_account
 from ..ops.waits import Wait, measure_wait, summarize_waits
 from .policies import format_span
+from .texts import join_sentences
 from .webhook import get_waiting_reason
 
 # The pages do not point out a shorter wait, or a cause that took less time.
@@ -24,7 +25,13 @@ def format_wait(seconds: float) -> str:
     return gettext("less than a second") if seconds < 1 else format_span(seconds)
 
 
-def describe_delivery_wait(delivery: Delivery) -> dict[str, Any]:
+def get_late_arrival(delivery: Delivery, listed_at: datetime) -> datetime | None:
+    """Return when a delivery first arrived, if that was noticeably after the time that a list shows."""
+    arrived_at = delivery.first_delivered_at
+    return arrived_at if arrived_at and (arrived_at - listed_at).total_seconds() >= LATE_SECONDS else None
+
+
+def describe_delivery_wait(delivery: Delivery, settings_url: str = "") -> dict[str, Any]:
     """Return the context of `parts/delivery_wait.html`."""
     alias = conf.current().DATABASE
     now = db_now(alias)
@@ -39,8 +46,8 @@ def describe_delivery_wait(delivery: Delivery) -> dict[str, Any]:
     if not delivery.attempts:
         account = load_account(alias, delivery.endpoint, now)
         if account.concurrency_hold:
-            sentences.append(get_waiting_reason(account))
-    return {"ready_at": wait.since, "text": " ".join(sentences), "now": now}
+            sentences.append(get_waiting_reason(account, settings_url))
+    return {"ready_at": wait.since, "text": join_sentences(sentences), "now": now}
 
 
 def _list_stored_causes(delivery: Delivery, wait: Wait) -> list[str]:

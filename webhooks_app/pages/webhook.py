@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from django.utils.formats import date_format
 from django.utils.functional import Promise
+from django.utils.html import format_html
 from django.utils.timesince import timesince
 from django.utils.timezone import localtime
 from django.utils.translation import gettext
@@ -31,6 +32,7 @@ from ..ops.overview import DAY, EndpointSummary, Overview, summarize_endpoints
 from ..ops.report import Period, Report
 from ..ops.statistics import Metrics, sum_metrics
 from ..ops.undelivered.account import Account
+from ..ops.undelivered.concurrency import FIXES, MIN_IN_FLIGHT_FIX
 from ..ops.undelivered.counts import MAX_COUNTED
 from . import texts
 from .charts import Chart, build_chart, build_latency_curves
@@ -58,6 +60,17 @@ _RATE_LIMIT_MESSAGES: Final = {
     "host": _("The rate limit for requests to this host has been reached."),
     "unproven": _("A lower rate limit applies until the first delivery to this URL succeeds."),
 }
+# The admin's versions of the fixes that refer a customer to support.
+_STAFF_FIXES: Final[Mapping[str, str]] = {
+    FIXES["max_in_flight"]: (
+        "The limit is at the endpoint's maximum. If the server can handle more, raise "
+        '<a href="{url}&amp;field=max_in_flight#max_in_flight">Maximum concurrent requests</a>.'
+    ),
+    MIN_IN_FLIGHT_FIX: (
+        "If the server can handle more, raise "
+        '<a href="{url}&amp;field=min_in_flight#min_in_flight">Minimum concurrent requests</a>.'
+    ),
+}
 
 
 def describe_disabled_reason(endpoint: Endpoint) -> str | Promise:
@@ -68,10 +81,11 @@ def describe_disabled_reason(endpoint: Endpoint) -> str | Promise:
     return DISABLED_REASONS.get(reason, "")
 
 
-def get_waiting_reason(account: Account) -> str:
+def get_waiting_reason(account: Account, settings_url: str = "") -> str:
     """Return why an endpoint receives no events or receives them late, or "" if there is no such reason.
 
-    Also return "" for a stalled, disabled or paused endpoint, because another banner explains that.
+    Also return "" for a stalled, disabled or paused endpoint, because another banner explains that. With
+    `settings_url`, the endpoint's settings in the admin, the advice links to a field and omits support.
     """
     if account.stall or not is_active(account.endpoint):
         return ""
@@ -83,10 +97,16 @@ def get_waiting_reason(account: Account) -> str:
     if hold := account.concurrency_hold:
         explanation = gettext(
             "Events are waiting because concurrent requests are limited to {limit}, and a response takes "
-            "about {duration} ms."
-        ).format(duration=texts.format_number(hold.latency_ms), limit=hold.limit)
-        return " ".join([explanation, *map(translated, hold.fixes)])
+            "about {duration}."
+        ).format(duration=texts.format_milliseconds(hold.latency_ms), limit=hold.limit)
+        return texts.join_sentences([explanation, *(_describe_fix(fix, settings_url) for fix in hold.fixes)])
     return ""
+
+
+def _describe_fix(fix: str, settings_url: str) -> str:
+    if settings_url and fix in _STAFF_FIXES:
+        return format_html(_STAFF_FIXES[fix], url=settings_url)
+    return translated(fix)
 
 
 def build_metrics_context(report: Report, period: Period) -> dict[str, Any]:

@@ -331,7 +331,7 @@ def _describe_outcome(row: DeliveryRow, cause: str, now: datetime) -> str:
     if delivery.state == PENDING:
         next_step = row.hold_reason or gettext("Waiting")
         if delivery.due_at and not row.hold_reason:
-            next_step = texts.insert_time(gettext("Next attempt %(time)s"), delivery.due_at, now)
+            next_step = texts.describe_due_time(delivery.due_at, now)
         reason = row.response if delivery.is_delayed else cause
         return format_html("{} {}", reason, next_step) if reason else next_step
     if delivery.is_withdrawn:

@@ -79,11 +79,19 @@ def delivery_report(context: RequestContext, delivery: Delivery) -> dict[str, An
 
 
 @register.inclusion_tag("webhooks_app/parts/delivery_wait.html")
-def delivery_wait(delivery: Delivery) -> dict[str, Any]:
+def delivery_wait(delivery: Delivery, settings_url: str = "") -> dict[str, Any]:
     """Render how long a delivery waited for its first attempt."""
     from ..pages.waits import describe_delivery_wait
 
-    return describe_delivery_wait(delivery)
+    return describe_delivery_wait(delivery, settings_url)
+
+
+@register.inclusion_tag("webhooks_app/parts/late_arrival.html")
+def late_arrival(delivery: Delivery, listed_at: datetime, now: datetime) -> dict[str, Any]:
+    """Render when a delivery arrived, if that was noticeably after the time that its row shows."""
+    from ..pages.waits import get_late_arrival
+
+    return {"arrived_at": get_late_arrival(delivery, listed_at), "now": now}
 
 
 @register.inclusion_tag("webhooks_app/parts/endpoint_waits.html")
@@ -119,11 +127,19 @@ def undelivered(account: "Account") -> str:
 
 
 @register.filter
+def duration_ms(milliseconds: int) -> str:
+    """Format a number of milliseconds with a suitable unit."""
+    from ..pages.texts import format_milliseconds
+
+    return format_milliseconds(milliseconds)
+
+
+@register.filter
 def estimated_ms(milliseconds: int | None) -> str:
     """Format a percentile of the response times, which is only an estimate."""
     if milliseconds is None:
         return "–"
-    return gettext("about {duration} ms").format(duration=count(round_estimate(milliseconds)))
+    return gettext("about {duration}").format(duration=duration_ms(round_estimate(milliseconds)))
 
 
 @register.filter
@@ -319,6 +335,14 @@ def time_element(at: datetime, now: datetime) -> SafeString:
     from ..pages.texts import render_time
 
     return render_time(at, now)
+
+
+@register.filter
+def due_time(due_at: datetime, now: datetime) -> SafeString:
+    """Say when a delivery's next attempt is, or since when it has been due."""
+    from ..pages.texts import describe_due_time
+
+    return describe_due_time(due_at, now)
 
 
 # These are the filters' names in version 0.2.0 of this package. Projects' templates may still use them.

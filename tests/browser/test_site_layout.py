@@ -6,7 +6,12 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.portal.layouts import use_documented_policy, use_documented_site, use_site_layout
+from tests.portal.layouts import (
+    override_templates,
+    use_documented_policy,
+    use_documented_site,
+    use_site_layout,
+)
 from webhooks_app import create_portal_link
 
 BANNER_COLOR = "rgb(243, 233, 239)"
@@ -48,6 +53,15 @@ def test_development_page_names_the_sources_that_make_it_work(page, inspector, s
     expect(page.get_by_role("banner")).to_have_css("background-color", BANNER_COLOR)
     expect(page.locator("html")).to_have_attribute("data-shop", "ready")
     assert hint.count() == 0
+
+
+def test_development_page_suggests_the_nonce_that_a_script_has(page, inspector, settings, tmp_path):
+    layout = '<head><script nonce="abc">let ready;</script>{{ portal.head }}</head>{{ portal.content }}'
+    override_templates(settings, tmp_path, {"portal/layout.html": layout})
+    settings.DEBUG = True
+    page.goto(create_portal_link("acme").url)
+    expect(page.get_by_text("PORTAL_CSP")).to_contain_text('{"script-src":[CSP.NONCE]}')
+    inspector.problems[:] = [each for each in inspector.problems if "Content Security Policy" not in each]
 
 
 # Rules for bare elements, like those of common CSS frameworks.

@@ -291,6 +291,7 @@ def test_every_check_id_has_a_case_here() -> None:
     elsewhere |= {"W019", "W020"}  # In tests/portal/test_prefixes.py.
     elsewhere |= {"W021"}  # In tests/ecosystem/cases/cachalot.py.
     elsewhere |= {"W022", "W023"}  # In test_connected_models.py.
+    elsewhere |= {"W024"}  # In tests/portal/test_nonces.py.
     assert in_code == {case[0] for case in CASES} | elsewhere
 
 

@@ -2,6 +2,7 @@
 
 import re
 
+import django
 import polib
 import pytest
 from django.contrib.auth.signals import user_logged_out
@@ -10,6 +11,7 @@ from django.template import Context, Template
 from django.test import Client, RequestFactory
 
 from tests.portal.layouts import use_documented_site
+from tests.support.content_policy import use_nonces
 from tests.support.manual import read_examples
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import reply
@@ -90,12 +92,22 @@ def test_site_layout_and_theme_are_used(run_example, logged_in, settings, tmp_pa
     for example in read_examples("howto/portal.md", "django"):
         example.write(tmp_path)
     use_documented_site(settings, tmp_path)
-    run_example("howto/portal.md", "PORTAL_CSP")
+    run_example("howto/portal.md", "unsafe-inline")
     response = logged_in.get(HOME)
     assert "| Shop</title>" in response.text
     assert "No endpoints yet" in response.text
     assert 'href="/static/portal-theme.css"' in response.text
     assert re.search(r"style-src [^;]*'unsafe-inline'", response["Content-Security-Policy"])
+
+
+@pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 6.0 added nonces")
+def test_layout_can_use_nonces(run_example, logged_in, settings):
+    use_nonces(settings)
+    run_example("howto/portal.md", "CSP.NONCE")
+    response = logged_in.get(HOME)
+    nonce = re.search(r'<script [^>]*nonce="(.+?)"', response.text)[1]
+    assert f"script-src 'self' 'nonce-{nonce}'" in response["Content-Security-Policy"]
+    assert f"style-src 'self' 'nonce-{nonce}'" in response["Content-Security-Policy"]
 
 
 @pytest.fixture

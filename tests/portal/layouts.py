@@ -36,5 +36,5 @@ def use_documented_site(settings, directory):
 def use_documented_policy(settings):
     """Run the manual's addition to `settings.py`."""
     names = {"WEBHOOKS": dict(settings.WEBHOOKS)}
-    find_example(GUIDE, "PORTAL_CSP").run(names)
+    find_example(GUIDE, "unsafe-inline").run(names)
     settings.WEBHOOKS = names["WEBHOOKS"]

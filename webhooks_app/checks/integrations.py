@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from importlib import metadata
 from importlib.util import find_spec
 
+from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 from django.utils.module_loading import import_string
 from packaging.requirements import Requirement
@@ -161,6 +162,23 @@ def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
         )
 
 
+def check_portal_nonce(settings: conf.Settings) -> Iterator[CheckMessage]:
+    from ..pages.nonces import has_nonce
+
+    if not has_nonce(settings.PORTAL_CSP):
+        return
+    path = "django.middleware.csp.ContentSecurityPolicyMiddleware"
+    installed = [
+        import_string(name) for name in django_settings.MIDDLEWARE if not _find_import_error(name, ())
+    ]
+    if not any(isinstance(entry, type) and issubclass(entry, import_string(path)) for entry in installed):
+        yield build_message(
+            "W024",
+            'WEBHOOKS["PORTAL_CSP"] contains CSP.NONCE, but requests have no nonce, so it allows nothing.',
+            f'Add "{path}" to MIDDLEWARE.',
+        )
+
+
 CHECKS = (
     check_tenancy,
     check_dotted_paths,
@@ -170,4 +188,5 @@ CHECKS = (
     check_topic_sources,
     check_tracing,
     check_inbound_providers,
+    check_portal_nonce,
 )

@@ -10,7 +10,8 @@ from django.templatetags.static import static
 from django.utils.html import format_html
 
 from .. import conf
-from ..core.http.content_policy import build_policy
+from ..core.http.content_policy import Directives, build_policy
+from ..pages.nonces import get_nonce, is_nonce_placeholder, render_nonce_attribute
 from .embedding import is_framed
 
 _HEAD_TAG: Final = re.compile(rb"<head(?:\s[^>]*)?>", re.IGNORECASE)
@@ -27,23 +28,34 @@ def add_security_headers(request: HttpRequest, response: HttpResponse) -> HttpRe
     response["Content-Security-Policy"] = build_policy(
         static_origin=_get_static_origin(),
         frame_origins=settings.PORTAL_ORIGINS,
-        extra=settings.PORTAL_CSP or {},
+        extra=_insert_nonce(request, settings.PORTAL_CSP or {}),
     )
     # frame-ancestors replaces X-Frame-Options, which cannot list several origins.
     response.xframe_options_exempt = True
     if django_settings.DEBUG:
-        _add_policy_hint(response)
+        _add_policy_hint(request, response)
     return response
 
 
-def _add_policy_hint(response: HttpResponse) -> None:
+def _insert_nonce(request: HttpRequest, directives: Directives) -> Directives:
+    """Replace `CSP.NONCE` with the request's nonce. Without one, use "", which the policy omits."""
+    nonce = get_nonce(request)
+    nonce_source = f"'nonce-{nonce}'" if nonce else ""
+    return {
+        name: [nonce_source if is_nonce_placeholder(source) else source for source in sources]
+        for name, sources in directives.items()
+    }
+
+
+def _add_policy_hint(request: HttpRequest, response: HttpResponse) -> None:
     """Add the script that lists what the policy blocks.
 
     It must precede the styles of the project's layout, so no template of the app can load it.
     """
     if response.streaming or not response.get("Content-Type", "").startswith("text/html"):
         return
-    script = format_html('<script src="{}"></script>', static("webhooks_app/policy_hint.js")).encode()
+    url = static("webhooks_app/policy_hint.js")
+    script = format_html('<script src="{}"{}></script>', url, render_nonce_attribute(request)).encode()
     response.content = _HEAD_TAG.sub(lambda match: match[0] + script, response.content, count=1)
 
 

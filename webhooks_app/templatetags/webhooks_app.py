@@ -6,6 +6,7 @@ Django loads this module even if the admin is not installed, so the tags import 
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
+import django
 from django import template
 from django.apps import apps
 from django.template.context import RequestContext
@@ -44,6 +45,23 @@ def webhooks_app_index(context: RequestContext) -> SafeString:
     title = f"{apps.get_app_config('webhooks_app').verbose_name} administration"
     with use_english(current_site(context.request)), context.push(title=title):
         return page.render(context)
+
+
+@register.simple_tag(takes_context=True)
+def webhooks_nonce(context: template.Context) -> str:
+    """Render the `nonce` attribute of a script or a stylesheet, if a content security policy has a nonce."""
+    from ..pages.nonces import render_nonce_attribute
+
+    return render_nonce_attribute(getattr(context, "request", None))
+
+
+@register.simple_tag(takes_context=True)
+def webhooks_media(context: RequestContext) -> SafeString:
+    """Render an admin page's `media` as Django's own pages do, which includes the nonce since Django 6.1."""
+    source = (
+        "{% csp_nonce_attr media %}" if django.VERSION >= (6, 1) and "media" in context else "{{ media }}"
+    )
+    return cast(template.Template, context.template).engine.from_string(source).render(context)
 
 
 @register.inclusion_tag("admin/webhooks_app/overview.html", takes_context=True)

@@ -11,6 +11,7 @@ from typing import Any
 
 from django.http import HttpResponse
 from django.templatetags.static import static
+from django.utils.html import format_html
 from rest_framework.request import Request
 
 from ... import __version__
@@ -20,6 +21,7 @@ from ...event_types import EventType, get_event_type, list_active_types
 from ...event_types.translation import translate_event_types
 from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas
+from ...pages.nonces import render_nonce_attribute
 from ..exceptions import ApiError
 from ..renderers import ApiRenderer
 from .docs import EventTypes, PublicView, get_template_engine
@@ -60,14 +62,22 @@ class EventCatalog(PublicView):
         selected = get_event_type(name) if name else None
         if name and selected is None:
             raise ApiError("not_found")
+        style_sheet = static("webhooks_app/docs.css")
         scripts = (static("webhooks_app/copy.js"), static("webhooks_app/search.js"))
         page = _render_page(
             translate_event_types([selected] if selected else list_active_types(), self.language),
-            static("webhooks_app/docs.css"),
+            style_sheet,
             scripts,
             is_single=bool(name),
         )
-        return self.respond(page, "text/html; charset=utf-8")
+        nonce_attribute = render_nonce_attribute(request._request).encode()
+        if not nonce_attribute:
+            return self.respond(page, "text/html; charset=utf-8")
+        # A nonce belongs to one response, so no cache can store it.
+        for url in (style_sheet, *scripts):
+            value = format_html('="{}"', url).encode()
+            page = page.replace(value, value + nonce_attribute)
+        return HttpResponse(page, content_type="text/html; charset=utf-8")
 
 
 @cache

@@ -13,14 +13,14 @@
   const show = () => {
     if (!Object.keys(missing).length || document.readyState === "loading") return;
     hint.textContent = "The portal's content security policy blocked parts of this page. To allow them, add these sources to "
-      + `WEBHOOKS["PORTAL_CSP"]: ${JSON.stringify(missing)}. You see this message because DEBUG is True.`;
+      + `WEBHOOKS["PORTAL_CSP"]: ${JSON.stringify(missing).replaceAll('"CSP.NONCE"', "CSP.NONCE")}. You see this message because DEBUG is True.`;
     (document.querySelector(".wh-content") ?? document.body).prepend(hint);
   };
 
-  document.addEventListener("securitypolicyviolation", ({ disposition, effectiveDirective, blockedURI }) => {
+  document.addEventListener("securitypolicyviolation", ({ disposition, effectiveDirective, blockedURI, target }) => {
     if (disposition !== "enforce") return; // The project's own report-only policy blocks nothing.
     const directive = effectiveDirective.replace(/-(elem|attr)$/, "");
-    const source = KEYWORDS[blockedURI] ?? (URL.canParse(blockedURI) ? new URL(blockedURI).origin : blockedURI);
+    const source = target.nonce ? "CSP.NONCE" : KEYWORDS[blockedURI] ?? (URL.canParse(blockedURI) ? new URL(blockedURI).origin : blockedURI);
     missing[directive] = [...new Set([...(missing[directive] ?? []), source])];
     show();
   });

@@ -8,9 +8,9 @@ import pytest
 from django.apps import apps
 from playwright.sync_api import expect
 
-from tests.browser.inspector import PICTURES
+from tests.browser.inspector import MEASURE_OVERFLOW, PICTURES
 from tests.browser.scene import BROKEN
-from tests.support.pages.admin import list_url, verb_url
+from tests.support.pages.admin import list_url, settings_url, verb_url
 from webhooks_app.models import Delivery
 
 
@@ -51,6 +51,22 @@ def test_select_all_and_recovery_form(scene, page, settings):
     page.locator("button[name=index]").click()
     expect(page.locator("body")).to_contain_text("3 queued.")
     assert Delivery.objects.filter(state="pending").count() == 3
+
+
+def test_styles_apply_to_the_markup_of_this_django_version(scene, page):
+    endpoint = scene.webhook("acme", "x" * 90)
+    page.set_viewport_size({"width": 390, "height": 900})
+    page.goto(verb_url(endpoint.pk, "recover"))
+    (PICTURES / "long-title.png").write_bytes(page.screenshot(full_page=True))
+    assert page.evaluate(MEASURE_OVERFLOW) == 0
+    expect(page.locator("#content h1")).to_have_css("font-weight", "600")
+    expect(page.get_by_role("link", name="Back")).to_have_css("text-decoration-line", "none")
+
+    page.set_viewport_size({"width": 1280, "height": 900})
+    page.goto(settings_url(endpoint.pk))
+    (PICTURES / "long-title-settings.png").write_bytes(page.screenshot(full_page=True))
+    left, right = (value.bounding_box() for value in page.locator(".form-multiline .readonly").all()[:2])
+    assert right["x"] - (left["x"] + left["width"]) >= 20
 
 
 @pytest.mark.usefixtures("browser")

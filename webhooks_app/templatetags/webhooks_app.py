@@ -11,7 +11,7 @@ from django import template
 from django.apps import apps
 from django.template.context import RequestContext
 from django.utils import timezone
-from django.utils.html import format_html
+from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import gettext
@@ -62,6 +62,17 @@ def webhooks_media(context: RequestContext) -> SafeString:
         "{% csp_nonce_attr media %}" if django.VERSION >= (6, 1) and "media" in context else "{{ media }}"
     )
     return cast(template.Template, context.template).engine.from_string(source).render(context)
+
+
+@register.simple_block_tag
+def webhooks_breadcrumbs(content: SafeString) -> SafeString:
+    """Render breadcrumbs that are separated by `&rsaquo;` like Django's, which are a list since 6.1."""
+    # django-jazzmin has no styles for Django's list.
+    if django.VERSION < (6, 1) or apps.is_installed("jazzmin"):
+        return format_html('<div class="breadcrumbs">{}</div>', content)
+    *parents, current = (SafeString(part.strip()) for part in content.split("&rsaquo;"))
+    items = format_html_join("\n", "<li>{}</li>", ((parent,) for parent in parents))
+    return format_html('<ol class="breadcrumbs">{}\n<li aria-current="page">{}</li></ol>', items, current)
 
 
 @register.inclusion_tag("admin/webhooks_app/overview.html", takes_context=True)

@@ -10,6 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from packaging.version import Version
+
 from noxfile import VERSIONS
 from scripts.packages import INSTALL_TIMEOUT_SECONDS
 from scripts.suites import PARALLEL, ROOT
@@ -18,12 +20,22 @@ from scripts.test import is_ci
 # The tests of the code that depends on Django's internals.
 DJANGO_TESTS = (
     "tests/admin",
+    "tests/checks/test_connected_models.py",
     "tests/compat/test_private_members.py",
     "tests/connect",
+    "tests/manual/test_portal.py",
     "tests/portal/test_error_emails.py",
+    "tests/portal/test_nonces.py",
     "tests/portal/test_prefixes.py",
 )
 SELECTIONS = (("--fast",), ("-q", *PARALLEL, *DJANGO_TESTS))
+# A journey through the admin and one through the portal, under a policy that requires nonces.
+JOURNEYS = (
+    *("-q", "-m", "browser", "--ds=tests.browser.nonce_settings"),
+    "tests/browser/test_admin_layout.py::test_styles_apply_to_the_markup_of_this_django_version",
+    "tests/browser/test_journey.py",
+    "tests/browser/test_portal.py::test_customer_sets_up_and_troubleshoots_an_endpoint",
+)
 
 
 def succeeds(*command: str | Path, path: str | None = None) -> bool:
@@ -71,9 +83,13 @@ def main() -> int:
             continue
         print(f"== Python {version} with Django {django} ==", flush=True)
         environment = {**os.environ, "PATH": path}
+        # Django's own admin pages have nonces since 6.1.
+        has_nonces = Version(django) >= Version("6.1")
+        if not has_nonces:
+            print("NOT RUN: the browser journeys, which need Django 6.1", flush=True)
         codes = [
             subprocess.run([*nox, "-R", "--", *selection], cwd=ROOT, env=environment).returncode
-            for selection in SELECTIONS
+            for selection in ((*SELECTIONS, JOURNEYS) if has_nonces else SELECTIONS)
         ]
         return int(any(codes))
     return 1

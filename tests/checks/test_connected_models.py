@@ -2,12 +2,12 @@
 
 import pydantic
 import pytest
-from django.db import models
+from django.db import connection, models
 from django.test.utils import isolate_apps
 from rest_framework import serializers
 
 from tests.support.connect.fixtures import _reset_process_state
-from tests.support.connect.model_events import connect
+from tests.support.connect.model_events import connect, events
 from webhooks_app.checks import check_settings
 
 __all__ = ["_reset_process_state"]
@@ -64,3 +64,20 @@ def test_auto_now_field_that_defeats_the_comparison(model, build, only_if_change
 def test_rows_that_the_database_deletes(model, action, is_reported):
     connect(str, model, events={action: "contact.changed"})
     assert ["Contact.parent" in text for text in list_warnings("W023")] == [True] * is_reported
+
+
+@pytest.mark.skipif(not hasattr(models, "DB_CASCADE"), reason="Django 6.1 added DB_CASCADE")
+def test_warning_about_the_databases_deletions_is_true(model, transactional_db):
+    connect(lambda row: {"id": row.pk}, model, events={"deleted": "deleted"})
+    assert len(list_warnings("W023")) == 1
+    with connection.schema_editor() as editor:
+        editor.create_model(model)
+    try:
+        parent = model.objects.create(pk=1, parent_id=1)
+        model.objects.create(pk=2, parent=parent)
+        parent.delete()
+        assert not model.objects.exists()
+        assert events() == [("deleted", {"id": 1})]
+    finally:
+        with connection.schema_editor() as editor:
+            editor.delete_model(model)

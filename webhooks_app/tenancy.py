@@ -50,6 +50,8 @@ _BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 # The retention period that is used when a tenant's period cannot be looked up. It is so long that none of the
 # tenant's data expires or is deleted.
 UNKNOWN_RETENTION_DAYS = 15_000
+# This is enough to isolate two or three rejected IDs in a list of 100.
+_MAX_NAME_SPLITS = 16
 _error_log = LogLimiter()
 
 
@@ -255,14 +257,36 @@ def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
 
 def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
     """Return the tenants' display names, if the TENANCY class provides them and does not fail."""
-    if not tenant_ids:
-        return {}
+    names = _ask_for_names(tenant_ids) if tenant_ids else {}
+    return _load_names_in_parts(tenant_ids) if names is None else names
+
+
+def _load_names_in_parts(tenant_ids: Collection[str]) -> dict[str, str]:
+    """Halve a failed lookup repeatedly, because one ID such as "system" can make a query on keys fail."""
+    # This order keeps IDs of the same format together.
+    ids = sorted(set(tenant_ids), key=lambda tenant_id: (len(tenant_id), tenant_id))
+    samples = {ids[0], ids[len(ids) // 2], ids[-1]}
+    if len(ids) == 1 or all(_ask_for_names([sample]) is None for sample in samples):
+        return {}  # The class seems to fail for every ID.
+    names: dict[str, str] = {}
+    failed_parts = [ids]
+    # The list grows during the loop, so large parts are split first.
+    for part in islice(failed_parts, _MAX_NAME_SPLITS):
+        for half in (part[: len(part) // 2], part[len(part) // 2 :]):
+            if (found := _ask_for_names(half)) is not None:
+                names |= found
+            elif len(half) > 1:
+                failed_parts.append(half)
+    return names
+
+
+def _ask_for_names(tenant_ids: Collection[str]) -> dict[str, str] | None:
     message = "Could not look up the names of tenants. Their IDs are shown instead."
     with tolerate_tenancy_errors(current().DATABASE, message), _use_naming_method("names_of") as method:
         names = {} if method is None else method(tenant_ids)
         # The keys can be primary keys, and the names can be lazy translations.
         return {str(stringify_id(key)): str(name) for key, name in names.items() if name}
-    return {}
+    return None
 
 
 def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:

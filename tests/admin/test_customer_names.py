@@ -1,14 +1,16 @@
 """Staff see and find customers by name, also with a TENANCY class that does nothing else."""
 
 from types import SimpleNamespace
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from django.contrib.auth import get_user_model
+from django.contrib.auth.models import Group
 from django.db import models, transaction
 from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
+from tests.support.manual import find_example
 from tests.support.pages import rows
 from tests.support.pages.admin import (
     fields_of,
@@ -20,7 +22,7 @@ from tests.support.pages.admin import (
     verb_url,
 )
 from tests.support.pages.portal import text_of
-from webhooks_app import conf, emit
+from webhooks_app import conf, emit, tenancy
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries import search
 from webhooks_app.admin import audit
@@ -46,6 +48,17 @@ class Names:
 class BrokenNames(Names):
     def __init__(self):
         raise RuntimeError("The directory is down.")
+
+
+class StrictNames:
+    """Like a query on a primary key, this rejects all IDs if one of them is not in `known`."""
+
+    known = {}
+    lookups = 0
+
+    def names_of(self, tenant_ids):
+        StrictNames.lookups += 1
+        return {tenant_id: self.known[tenant_id] for tenant_id in tenant_ids}
 
 
 class NamesAndPartners(Names):
@@ -108,6 +121,48 @@ def test_tenant_id_is_not_part_of_another_tenants_name(boss, monkeypatch):
     rows.inbound(tenant_id="12")
     own = rows.inbound(tenant_id="7")
     assert listed(boss, "inboundevent", q="tenant:7") == [own.pk]
+
+
+@pytest.fixture
+def strict_names(db, settings, monkeypatch):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANCY": f"{__name__}.StrictNames"}
+    monkeypatch.setattr(StrictNames, "known", {})
+    monkeypatch.setattr(StrictNames, "lookups", 0)
+    tenancy._error_log.clear()
+    return StrictNames.known
+
+
+@pytest.mark.parametrize("model", ["endpoint", "delivery", "event", "tenant"])
+def test_list_with_a_foreign_id_shows_the_other_names(boss, delivery, strict_names, model):
+    strict_names["2"] = "Birch Ltd"
+    assert "Birch Ltd" in text_of(boss.get(list_url(model)))
+
+
+@pytest.mark.parametrize("count", [1, 2, 100])
+@pytest.mark.parametrize(
+    "foreign_ids", [["system"], ["42", "system"], ["42", "system", "x" * 40], [str(UUID(int=101))]]
+)
+def test_foreign_id_loses_only_its_own_name(strict_names, count, foreign_ids):
+    strict_names.update({str(UUID(int=2 * number)): f"Shop {number}" for number in range(count)})
+    assert tenancy.load_tenant_names({*strict_names, *foreign_ids}) == strict_names
+    assert StrictNames.lookups < 35
+
+
+@pytest.mark.parametrize(("known_count", "max_lookups"), [(0, 4), (500, 36)])
+def test_failing_names_cause_few_lookups_and_one_log_entry(strict_names, caplog, known_count, max_lookups):
+    strict_names.update({str(2 * number): "Shop" for number in range(known_count)})
+    tenancy.load_tenant_names([str(number) for number in range(1_000)])
+    assert StrictNames.lookups <= max_lookups
+    assert len(caplog.records) == 1
+
+
+def test_example_of_the_guide_skips_a_foreign_id(db):
+    source = find_example("howto/integrate.md", "class AccountNames").source
+    namespace = {"Account": Group}
+    exec(source.replace("from .models import", "#"), namespace)
+    account = Group.objects.create(name="Acme")
+    tenant_ids = {str(account.pk), "system", str(uuid4())}
+    assert namespace["AccountNames"]().names_of(tenant_ids) == {account.pk: "Acme"}
 
 
 def list_warnings(response):

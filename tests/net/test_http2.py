@@ -282,3 +282,19 @@ def test_idle_handle_does_not_keep_a_large_body(http2, authority):
             loop.run(1.0)
         assert server.requests[0][1] == body
         assert sys.getrefcount(body) == references
+
+
+def test_unsent_bytes_only_fall_while_the_loop_runs(http2, authority):
+    """The worker compares two counts to see whether its uploads advance."""
+    server = http2(lambda h2, stream_id, request: h2.send_headers(stream_id, HEADERS, end_stream=True))
+    rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
+    with closing(Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
+        # The first request waits for a DNS lookup, and the second reuses its handle.
+        for size in (250_000, 100_000):
+            loop.start(request_to(server, body=bytes(size)), lambda result: None)
+            counts = [loop.count_unsent_bytes()]
+            while loop.open:
+                loop.run(1.0)
+                counts.append(loop.count_unsent_bytes())
+            assert (counts[0], counts[-1]) == (size, 0)
+            assert counts == sorted(counts, reverse=True)

@@ -198,7 +198,7 @@ class Loop:
 
     def count_unsent_bytes(self) -> int:
         """Return how much of the open requests' large bodies has not been sent yet."""
-        return sum(transfer.count_unsent_bytes() for transfer in self._active_transfers)
+        return sum(transfer.count_unsent_bytes() for transfer in self._transfers.values())
 
     def _wait_for_events(self, seconds: float) -> list[tuple[int, int]]:
         self._clock.expect(seconds)

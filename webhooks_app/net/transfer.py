@@ -258,7 +258,10 @@ class Transfer:
     def count_unsent_bytes(self) -> int:
         """Return how much of the body is left to send, or 0 if the body is small."""
         size = len(self.request.body)
-        return size - int(self.handle.getinfo(pycurl.SIZE_UPLOAD_T)) if size > _SMALL_BODY_BYTES else 0
+        if size <= _SMALL_BODY_BYTES:
+            return 0
+        # Until the request is sent, the handle still has the figures of its previous request.
+        return size - int(self.handle.getinfo(pycurl.SIZE_UPLOAD_T)) if self.was_sent else size
 
     def drop_large_body(self) -> None:
         """Forget a finished request's body if it is large, because an idle handle may never be used again."""

@@ -200,6 +200,18 @@ def test_poll_time_stays_unchanged_while_an_endpoint_is_busy(clock):
         assert not EndpointState.objects.filter(next_at__isnull=False).exists()
 
 
+def test_returning_worker_debounces_with_the_events_that_waited_in_the_outbox(receiver, clock):
+    with start_worker(FEW, debounce={"quiet_seconds": 30, "max_seconds": 300}) as worker:
+        in_threads(lambda: emit_for("busy", subject="order 1"))
+        work(worker)
+        connection.close()
+        [newer] = emit_for("busy", subject="order 1")
+        already_received = len(receiver.ids())
+        clock.advance(minutes=10)
+        work(worker)
+        assert receiver.ids()[already_received:] == [newer.id]
+
+
 def test_nothing_changes_while_complete_reads_are_quick(monkeypatch):
     monkeypatch.setattr(bookmarks, "SLOW_READ_SECONDS", math.inf)
     with start_worker(FEW) as worker:

@@ -249,6 +249,8 @@ class Worker:
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
             run_sweep(self.alias)
         started_at = time.monotonic()
+        # This is False after a start or a reconnection, when waiting events can supersede due deliveries.
+        had_many_dead_rows = self._scheduler.has_many_dead_rows(self.alias)
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
             self.idle_at = started_at
@@ -261,7 +263,7 @@ class Worker:
 
         # A fan-out claims only for the endpoints that its events match. If others are due, one lease covers
         # them all instead. That changes the new events' poll times twice, which is slow among dead rows.
-        claims_first = work.has_due_endpoints and self._scheduler.has_many_dead_rows(self.alias)
+        claims_first = work.has_due_endpoints and had_many_dead_rows
         if claims_first:
             claim()
         for source in poll.outboxes:

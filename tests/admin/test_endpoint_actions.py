@@ -14,6 +14,7 @@ from tests.support.pages.admin import list_url, page_url, verb_url
 from webhooks_app import conf
 from webhooks_app.actions.access import quotas
 from webhooks_app.models import Attempt, AuditEntry, Delivery, EndpointState
+from webhooks_app.pages.texts import format_milliseconds
 
 pytestmark = pytest.mark.django_db
 
@@ -33,7 +34,8 @@ def test_send_test_reports_the_result(boss: Client) -> None:
     [attempt] = Attempt.objects.all()
     assert (attempt.trigger, attempt.error) == ("test", "connect")
     [message] = page_messages(response)
-    assert message.startswith(f"Test failed: no response after {attempt.duration_ms} ms (connect). <a ")
+    duration = format_milliseconds(attempt.duration_ms)
+    assert message.startswith(f"Test failed: no response after {duration} (connect). <a ")
     assert LogEntry.objects.get().change_message == "Send test event"
 
 

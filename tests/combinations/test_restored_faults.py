@@ -38,7 +38,7 @@ def test_a_late_deletion_that_any_newer_event_discards(installation, monkeypatch
 
 
 def test_periods_that_ignore_when_an_event_was_due(installation, monkeypatch):
-    monkeypatch.setattr(Period, "_build_due_filter", lambda *_: Q(pk__in=[]))
+    monkeypatch.setattr(Period, "build_due_filter", lambda *_: Q(pk__in=[]))
 
     assert_run_fails(installation, r"(omits events of its period:|should queue) \[.*<reminder\.due")
 

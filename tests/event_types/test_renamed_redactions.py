@@ -123,3 +123,9 @@ def test_file_of_an_earlier_release_passes(deploy, file):
     file.write_text(json.dumps({"a.sent": {"version": 1, "schema": IBAN}}))
     deploy(NEW_FIELD, {"a.sent": "iban"})
     assert run("webhooks_schemas", "check", str(file)).code == 0
+
+
+@pytest.mark.parametrize(("schema", "is_warned"), [(BANK, False), (None, True)])
+def test_type_without_a_schema_succeeds_only_another_without_one(deploy, schema, is_warned):
+    deploy({"a.sent": {"schema": schema, "retired": True}, "b.sent": {}}, {"a.sent": "bank"})
+    assert bool(list_warnings()) is is_warned

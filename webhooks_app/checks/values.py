@@ -177,8 +177,10 @@ def _find_unredacted_successors(retired: "EventType", redactions: Redactions) ->
 
     active_types = list_active_types()
     twins = [active for active in active_types if active.schema == retired.schema]
+    # A type without a schema would match every field.
+    candidates = twins or [active for active in active_types if active.schema]
     for path in sorted(retired.select_fields(list_redacted_paths(redactions, retired.name))):
-        names = [active.name for active in twins or active_types if active.select_fields([path])]
+        names = [active.name for active in candidates if active.select_fields([path])]
         if names and not any(is_covered(path, list_redacted_paths(redactions, name)) for name in names):
             yield f"{path} is redacted in the retired type {retired.name}, but not in {', '.join(names[:5])}"
 

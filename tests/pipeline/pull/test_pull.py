@@ -191,6 +191,26 @@ def test_late_acknowledgment_counts(clock, ordering, pulls):
     assert consumer.count() == (0, 0, 0)
 
 
+@pytest.mark.parametrize("has_until", [False, True])
+def test_period_has_the_attempts_of_much_earlier_offers(clock, has_until):
+    consumer = Consumer()
+    send(1, 2)
+    messages = consumer.pull()
+    clock.advance(hours=8)
+    since = db_now("default")
+    consumer.ack(messages[:1])
+    consumer.pull()  # This records the other offer's timeout.
+    query = {"since": since.isoformat()}
+    if has_until:
+        query["until"] = (since + timedelta(hours=1)).isoformat()
+
+    page = make_api().get(f"{consumer.path}/attempts", query).json()
+    export = make_api().get(f"{consumer.path}/attempts/export", {**query, "format": "jsonl"})
+
+    assert sorted(attempt["status"] for attempt in page["data"]) == ["failed", "succeeded"]
+    assert len(export.content.splitlines()) == 2
+
+
 def test_acknowledgment_ignores_deliveries_that_it_was_not_offered():
     consumer = Consumer()
     other = Consumer("other")

@@ -393,9 +393,11 @@ def _limit_attempt_scan(endpoint: Endpoint, filters: Mapping[str, Any]) -> ScanL
     limiter = limit_scan_per_owner(Attempt, {"endpoint_id": [endpoint.pk]}, "id", is_filtered=bool(filters))
     times = {name: time for name, time in filters.items() if name.startswith("created_at")}
 
-    def find_previous(last: UUID | None) -> Any:
+    def find_previous(last: UUID | str | None) -> Any:
         if last is None:  # If the endpoint has no older attempts, a search could read those of all others.
             return _get_min_attempt_id(times["created_at__lt"], _ATTEMPT_ID_MARGIN)
+        if endpoint.pull and (since := times.get("created_at__gte")):  # A search would have no lower bound.
+            return last if UUID(str(last)) >= _get_min_attempt_id(since, -_ATTEMPT_ID_MARGIN) else None
         return find_previous_key(_select_attempts(endpoint, times), last)
 
     if not times:
@@ -406,7 +408,8 @@ def _limit_attempt_scan(endpoint: Endpoint, filters: Mapping[str, Any]) -> ScanL
 def _select_attempts(endpoint: Endpoint, filters: Mapping[str, Any]) -> QuerySet[Attempt]:
     """Return the endpoint's matching attempts. A period also limits their IDs, which have an index."""
     rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
-    if since := filters.get("created_at__gte"):
+    # At a pull endpoint, an ID has the time of the offer, whose result can be recorded any time later.
+    if not endpoint.pull and (since := filters.get("created_at__gte")):
         rows = rows.filter(pk__gte=_get_min_attempt_id(since, -_ATTEMPT_ID_MARGIN))
     if until := filters.get("created_at__lt"):
         rows = rows.filter(pk__lte=_get_min_attempt_id(until, _ATTEMPT_ID_MARGIN))

@@ -138,12 +138,13 @@ def sent(events):
 @pytest.mark.parametrize(
     ("has_dead_rows", "steps"), [(False, ["poll", "fan out", "claim"]), (True, ["poll", "claim", "fan out"])]
 )
-def test_due_endpoints_are_claimed_before_or_with_new_events(
+def test_busy_worker_claims_due_endpoints_before_or_with_new_events(
     stage, worker, monkeypatch, has_dead_rows, steps
 ):
     monkeypatch.setattr(type(worker._scheduler), "has_many_dead_rows", lambda *_: has_dead_rows)
     stage.poll_time = stage.database_time
     stage.batches.append(sent(1))
+    worker.wake()
     assert stage.run_pass(worker)[1] == steps
     assert (stage.fan_out_claim is not None) == has_dead_rows
 

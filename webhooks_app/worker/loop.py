@@ -59,6 +59,8 @@ MAX_RETRY_SECONDS = 5.0
 IDLE_CONNECTION_SECONDS = 10.0
 # A process that is not part of a pool has no shared schedule to check, and waits for up to this long.
 MAX_WAIT_SECONDS = 1.0
+# A busy process starts its next pass within this time.
+MAX_BUSY_PAUSE_SECONDS = 0.5
 
 
 class Worker:
@@ -97,6 +99,7 @@ class Worker:
         # A lower bound for the endpoints' poll times.
         self._since = EPOCH
         self._refresh_at = 0.0
+        self._pass_ended_at = -math.inf
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
         self._fan_out_outages: defaultdict[str | None, Outage] = defaultdict(_create_outage)
         self._outbox_outages: dict[str, Recovery] = {}
@@ -236,6 +239,7 @@ class Worker:
             self._fan_out(self.alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
+        self._pass_ended_at = time.monotonic()
         if work.has_found_work or work.has_pending_outbox or work.has_due_endpoints:
             self._scheduler.bookmarks.record_work()
         has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
@@ -249,8 +253,9 @@ class Worker:
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
             run_sweep(self.alias)
         started_at = time.monotonic()
-        # This is False after a start or a reconnection, when waiting events can supersede due deliveries.
-        had_many_dead_rows = self._scheduler.has_many_dead_rows(self.alias)
+        # After a pause or a reconnection, the events that have waited can supersede due deliveries.
+        is_busy = started_at - self._pass_ended_at < MAX_BUSY_PAUSE_SECONDS
+        may_claim_first = is_busy and self._scheduler.has_many_dead_rows(self.alias)
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
             self.idle_at = started_at
@@ -263,7 +268,7 @@ class Worker:
 
         # A fan-out claims only for the endpoints that its events match. If others are due, one lease covers
         # them all instead. That changes the new events' poll times twice, which is slow among dead rows.
-        claims_first = work.has_due_endpoints and had_many_dead_rows
+        claims_first = work.has_due_endpoints and may_claim_first
         if claims_first:
             claim()
         for source in poll.outboxes:

@@ -22,6 +22,8 @@ pytestmark = pytest.mark.slow
 
 SLUGS = ("alpha", "beta", "gamma")
 PUBLIC_ID = re.compile(r"\b(?:whk|dlv|att|job)_[0-9A-Za-z]{20,}")
+# An ID, a secret or a CSRF token can contain a slug by chance.
+RANDOM_TEXT = re.compile(r"[0-9A-Za-z]{20,}")
 
 
 @pytest.fixture
@@ -144,7 +146,7 @@ class Crawler:
             return
         text = response.getvalue().decode()
         for other in set(SLUGS) - {self.slug}:
-            assert other not in text.lower().replace("alphanumeric", ""), url
+            assert other not in RANDOM_TEXT.sub(" ", text).lower().replace("alphanumeric", ""), url
         # This includes the URLs in code samples.
         assert set(re.findall(r"/(orgs/[^/]*|current)/(?:portal|api)/", text)) <= {f"orgs/{self.slug}"}
         if not response["Content-Type"].startswith("text/html"):

@@ -1,5 +1,7 @@
 """The Redis Streams destination."""
 
+import socket
+
 import pytest
 
 from scripts.servers.processes import wait_until
@@ -62,6 +64,13 @@ class TestRedisStreams(RedisStreamsCase):
             for size in (0, 500_000):
                 assert errors(send(config, [event(1, size=size)])) == ["unauthorized"]
             assert "errorstat_NOAUTH" in client.info("errorstats")
+
+    @pytest.mark.usefixtures("ignore_interruptions")
+    @pytest.mark.parametrize("login", [Login(), Login(password="secret")], ids=["anonymous", "password"])
+    def test_silent_server_times_out(self, login: Login):
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            url = f"redis://localhost:{listener.getsockname()[1]}/orders"
+            assert errors(send(self.config(url, login=login, seconds=1), [event(1)])) == ["timeout"]
 
     def test_endless_response_is_aborted(self):
         with dripping(b"x" * 100_000) as port:

@@ -27,6 +27,7 @@ from redis.exceptions import (
     ReadOnlyError,
     RedisError,
     ResponseError,
+    TimeoutError,
     TryAgainError,
 )
 from redis.retry import Retry
@@ -252,8 +253,10 @@ class RedisStreams(Broker):
         _Batch(self, self._connections, place, results=results, budget=budget).send(records)
 
     def failure(self, error: Exception) -> Failure | None:
-        """Classify a redis-py error."""
+        """Classify a redis-py error. Return None if it only wraps a network error."""
         if not isinstance(error, RedisError) or isinstance(error.__context__, OSError):
+            return None
+        if isinstance(error, TimeoutError):  # Since version 8.2, redis-py wraps the socket's timeout twice.
             return None
         return _classify_error(error)
 

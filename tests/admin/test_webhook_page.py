@@ -11,7 +11,6 @@ from django.test import Client
 from tests.support.api.rows import attempt
 from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, list_url, page_url, settings_url, verb_url
-from webhooks_app.db import transactions
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, Statistic
 
 from .overview import HOUR, NOW, lose, state, text
@@ -103,7 +102,8 @@ def test_a_period_is_chosen_by_the_url(boss: Client) -> None:
 def test_a_month_has_each_day_once(boss: Client, settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Daylight saving began a week ago."""
     settings.TIME_ZONE = "Europe/Berlin"
-    monkeypatch.setattr(transactions, "db_now", lambda alias: datetime(2026, 4, 5, 21, 59, tzinfo=UTC))
+    # Do not replace `db_now()`, because a module that the page imports on first use would keep the fake.
+    monkeypatch.setattr("django.utils.timezone.now", lambda: datetime(2026, 4, 5, 21, 59, tzinfo=UTC))
     page = boss.get(page_url("endpoint", rows.endpoint().pk) + "?period=30d").content.decode()
     days = [f"{datetime(2026, 3, 7) + timedelta(days=back):%d %b}".lstrip("0") for back in range(30)]
     assert re.findall("<title>(.{5,6}): no deliveries", page) == days

@@ -3,6 +3,7 @@
 mypy reports an unused `type: ignore`, so each one asserts that a mistake is caught.
 """
 
+from django.db.models import Model
 from django.http import HttpResponse
 from django.utils.translation import gettext_lazy
 
@@ -53,3 +54,10 @@ def misspell_names() -> list[object]:
         receiving.verifi,  # type: ignore[attr-defined]
         topics.Sorce,  # type: ignore[attr-defined]
     ]
+
+
+def connect_with_typed_keywords(model: type[Model]) -> None:
+    """Pass the arguments of `emit()` as paths and functions, and misspell one."""
+    events = {"created": "order.created"}
+    webhooks_app.connect_model(model, events=events, serializer=str, tenant="shop_id", owner=lambda row: row)
+    webhooks_app.connect_model(model, events=events, serializer=str, tennant="id")  # type: ignore[call-arg]

@@ -1,10 +1,10 @@
 """Checks of the arguments of `connect_model()` that need the URLconf and all models."""
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from django.core.checks import CheckMessage
-from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, models, router
 from django.urls import get_resolver
 
@@ -47,35 +47,13 @@ def _check_database(binding: "Binding", settings: conf.Settings) -> Iterator[_Pr
 
 
 def _check_paths(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+    from .attribute_paths import PathCheck
+
     if settings.REQUIRE_TENANT and "tenant" not in binding.getters:
         yield "saves will fail, because REQUIRE_TENANT is enabled.", "Pass the tenant argument."
     for argument in binding.getters:
         if isinstance(path := binding.declared[argument], str):
-            is_required = argument == "environment" or (argument == "tenant" and settings.REQUIRE_TENANT)
-            if binding.condition is not None:  # It can exclude the rows that have no value.
-                is_required = False
-            yield from _check_path(binding.model, f'{argument}="{path}"', path, is_required=is_required)
-
-
-def _check_path(model: Any, argument: str, path: str, *, is_required: bool) -> Iterator[_Problem]:
-    for name in path.split("."):
-        if not hasattr(model, name):
-            yield (
-                f'{argument} is an attribute path, but {model.__name__} has no attribute "{name}".',
-                "Correct the path. For a constant, or an attribute that your code sets, pass a function.",
-            )
-            return
-        try:
-            field = model._meta.get_field(name)
-        except FieldDoesNotExist:
-            return
-        if is_required and field.null:
-            yield (
-                f"{argument} is required, so a save fails if {model.__name__}.{name} is empty.",
-                "Pass a function that always returns a value, or a condition that excludes such rows.",
-            )
-        if (model := field.related_model) is None:
-            return
+            yield from PathCheck(binding, argument, path, settings).find_problems()
 
 
 def _check_serializer(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:

@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import signature
-from typing import Any
+from typing import Any, Unpack, cast
 
 from django.db.models import Model
 
@@ -23,6 +23,7 @@ from ..event_types.connected import describe_by_field_names, is_generated_type, 
 from ..events import emit
 from ..exceptions import ConfigurationError
 from . import receivers, relations
+from .arguments import EmitArguments, Value
 from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
 from .serializers import (
@@ -38,8 +39,6 @@ from .serializers import (
 
 __all__ = ["connect_model"]
 
-# An attribute path such as "customer.organization_id", or a function that takes the instance.
-Value = str | Callable[[Any], Any]
 _FORWARDED_EMIT_ARGUMENTS = signature(emit).parameters.keys() - {"type", "data", "using"}
 
 
@@ -61,7 +60,7 @@ def connect_model(
     include_set_null: bool = False,
     register_types: bool = False,
     use_loaded_relations: bool = False,
-    **values: Value,
+    **values: Unpack[EmitArguments],
 ) -> None:
     """Emit an event whenever a row of `model` is created, updated or deleted.
 
@@ -98,8 +97,9 @@ def connect_model(
     Raises:
         ConfigurationError: An argument is invalid, or the model is already connected to different events.
     """
-    _validate(model, events, values)
-    _validate_functions(model, serializer, values, context=context, condition=condition)
+    sources = cast("Mapping[str, Value]", values)
+    _validate(model, events, sources)
+    _validate_functions(model, serializer, sources, context=context, condition=condition)
     if absolute_urls and (context is not None or not is_drf_serializer(serializer)):
         raise ConfigurationError("absolute_urls requires a DRF serializer without the context argument.")
     compared = _clean_only_if_changed(only_if_changed, include_previous=include_previous)
@@ -128,7 +128,7 @@ def connect_model(
         partial(serialize_row, serialize, (lambda _: build_default_context()) if absolute_urls else context),
         {
             name: partial(read_path, value) if isinstance(value, str) else value
-            for name, value in values.items()
+            for name, value in sources.items()
         },
         frozenset(related),
         include_proxies=is_included(include_proxies),

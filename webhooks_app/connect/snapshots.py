@@ -15,11 +15,11 @@ from ..core.json import strict_json
 from ..core.json.numbers import loads_exact
 from ..core.matching.debounce import get_row_key
 from ..db.routers import read_from
-from ..events import prepare
 from ..exceptions import InvalidEvent
 from ..ids import new_id
 from ..pipeline.emitting.emit import Draft, serialize, to_json_value
 from ..subscribers import is_draft_subscribed
+from .arguments import prepare_draft
 from .attributes import Attributes
 from .bindings import Binding
 from .instances import load_row
@@ -188,7 +188,7 @@ class _Reader:
             for name, getter in binding.getters.items()
             if self.occasion is not Occasion.OTHER or name not in _SAVE_ARGUMENTS
         }
-        draft = prepare({"type": next(iter(self.event_types)), "data": None, **values}, self.using)
+        draft = prepare_draft(binding, next(iter(self.event_types)), values, self.using)
         self.arguments = {name: value for name, value in values.items() if value is not None}
         table = get_concrete_model(binding.model)._meta.label_lower
         if schema := get_schema(binding.model, self.using):

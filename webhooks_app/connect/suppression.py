@@ -59,7 +59,8 @@ class _Suppression(ExitStack):
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         if iscoroutinefunction(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
             raise ConfigurationError(
-                "suppress_model_events() cannot decorate a coroutine or a generator. Use a with block."
+                "suppress_model_events() cannot decorate a coroutine or a generator. "
+                "Use a with block, and do not yield inside it."
             )
         return _suppress(self._models)(function)
 

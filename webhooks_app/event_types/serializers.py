@@ -8,10 +8,13 @@ where the type is unknown.
 # mypy: disable-error-code="no-untyped-call"
 import json
 import re
+from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final, get_args, get_origin
+from uuid import UUID
 
 from django.core.validators import RegexValidator
+from django.db import models
 from drf_spectacular.drainage import GENERATOR_STATS, get_override, has_override
 from drf_spectacular.extensions import OpenApiSerializerFieldExtension
 from drf_spectacular.openapi import AutoSchema
@@ -23,17 +26,19 @@ from drf_spectacular.plumbing import (
     is_serializer,
     resolve_type_hint,
 )
-from rest_framework import serializers
+from rest_framework import ISO_8601, serializers
 from rest_framework.settings import api_settings
 from rest_framework.utils.encoders import JSONEncoder
 from rest_framework.views import APIView
 
+from ..core.schemas.examples import EXAMPLE_ADDRESS, EXAMPLE_TIME, EXAMPLE_UUID
 from ..core.schemas.refs import ANNOTATIONS, DEFS, ROOT, Schema, map_subschemas, unique_name, with_definitions
 from .examples import to_serialized_value
 from .spectacular import isolated_settings
 
 _COMPONENTS_PREFIX: Final = "#/components/schemas/"
 _DECIMAL_SCHEMA: Final = {"type": "string", "format": "decimal"}
+_EXAMPLE_DURATION: Final = timedelta(hours=1)
 
 
 def build_serializer_schema(source: Any, *, include_write_only: bool = False) -> Schema:
@@ -116,11 +121,14 @@ class _OutputSchema(AutoSchema):
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
         if getattr(field, "write_only", False) and not self.include_write_only:
             return None
-        if is_field(field) and not _has_declared_schema(field):
-            schema = _get_corrected_schema(field)
-            if schema is not None:
-                return schema | self._get_serializer_field_meta(field, direction)
-        return super()._map_serializer_field(field, direction, bypass_extensions)
+        if not is_field(field) or _has_declared_schema(field):
+            return super()._map_serializer_field(field, direction, bypass_extensions)
+        if (corrected := _get_corrected_schema(field)) is not None:
+            return corrected | self._get_serializer_field_meta(field, direction)
+        schema = super()._map_serializer_field(field, direction, bypass_extensions)
+        if (example := _build_field_example(field)) is not None:
+            return schema | {"examples": [to_serialized_value(example)]}
+        return schema
 
     def _map_response_type_hint(self, method: Any) -> Any:
         if get_override(method, "field"):
@@ -211,6 +219,29 @@ def _get_corrected_schema(field: Any) -> dict[str, Any] | None:
     # on the parent field.
     declared_field = field.parent if isinstance(field.parent, serializers.ManyRelatedField) else field
     return None if getattr(field, "pk_field", None) or _follow_source(declared_field) else {}
+
+
+def _build_field_example(field: Any) -> str | timedelta | None:
+    """Return an example for a field whose schema does not describe the format of its strings."""
+    if isinstance(field, serializers.DurationField):
+        limits = [limit for limit in (field.min_value, field.max_value) if isinstance(limit, timedelta)]
+        return field.to_representation(limits[0] if limits else _EXAMPLE_DURATION)
+    if isinstance(field, serializers.ReadOnlyField):
+        steps = _follow_source(field)
+        return _EXAMPLE_DURATION if steps and isinstance(steps[-1], models.DurationField) else None
+    if isinstance(field, serializers.IPAddressField) and field.protocol == "both":
+        return EXAMPLE_ADDRESS
+    if isinstance(field, serializers.UUIDField) and field.uuid_format != "hex_verbose":
+        return str(field.to_representation(UUID(EXAMPLE_UUID)))
+    for field_class, default_format in (
+        (serializers.DateTimeField, api_settings.DATETIME_FORMAT),
+        (serializers.DateField, api_settings.DATE_FORMAT),
+        (serializers.TimeField, api_settings.TIME_FORMAT),
+    ):
+        time_format = getattr(field, "format", default_format)
+        if isinstance(field, field_class) and time_format and time_format.lower() != ISO_8601:
+            return datetime.fromisoformat(EXAMPLE_TIME).strftime(str(time_format))
+    return None
 
 
 def _build_mixed_choices_schema(field: Any) -> dict[str, Any] | None:

@@ -17,6 +17,8 @@ _MAX_DEPTH: Final = 4
 _MAX_LISTED_VALUES: Final = 50
 # Nested objects are expanded level by level while the table stays within this many rows.
 _MAX_ROWS: Final = 300
+# The marker of a Markdown list item, as in drf-spectacular's list of choices, or the end of a paragraph.
+_LINE_BREAK: Final = re.compile(r"^[ \t]*(?:[*-] |\r?$)", re.MULTILINE)
 
 
 def field_rows(schema: Any, root: Schema) -> list[Row]:
@@ -125,5 +127,7 @@ def _format_type(schema: Any, root: Schema, depth: int = 0) -> str:
 
 
 def render_description(text: str) -> SafeString:
-    """Escape text for HTML and mark up the parts between backticks as code."""
-    return mark_safe(re.sub("`(.*?)`", r"<code>\1</code>", escape(text)))  # noqa: S308 - escaped
+    """Escape text for HTML, give each paragraph and list item a line, and mark up backticks as code."""
+    parts = [part.strip() for part in _LINE_BREAK.split(escape(text))]
+    lines = [re.sub("`(.*?)`", r"<code>\1</code>", part) for part in parts if part]
+    return mark_safe("<br>".join(lines))  # noqa: S308 - escaped

@@ -8,17 +8,32 @@ from typing import Any, Final
 
 from .refs import CHOICES, ROOT, Schema, declared_types, resolve
 
+EXAMPLE_TIME: Final = "2026-10-01T12:00:00Z"
+EXAMPLE_UUID: Final = "3f2a9c1e-7b4d-4e8a-9c6f-1d2e3f4a5b6c"
+EXAMPLE_ADDRESS: Final = "192.0.2.1"
+
 # The strings to try for each format, until one fits the schema's pattern and length.
 _STRINGS: Final[Mapping[str | None, tuple[str, ...]]] = {
-    "date-time": ("2026-10-01T12:00:00Z",),
+    "date-time": (EXAMPLE_TIME,),
     "date": ("2026-10-01",),
     "time": ("12:00:00",),
+    "duration": ("PT1H",),
     "decimal": ("12.50", "1.5", "1", "0.5"),
     "email": ("customer@example.com",),
     "uri": ("https://example.com/",),
-    "uuid": ("3f2a9c1e-7b4d-4e8a-9c6f-1d2e3f4a5b6c",),
-    "ipv4": ("192.0.2.1",),
+    "uuid": (EXAMPLE_UUID,),
+    "uuid4": (EXAMPLE_UUID,),
+    "ipv4": (EXAMPLE_ADDRESS,),
+    "ipv4interface": ("192.0.2.1/24",),
+    "ipv4network": ("192.0.2.0/24",),
     "ipv6": ("2001:db8::1",),
+    "ipv6interface": ("2001:db8::1/32",),
+    "ipv6network": ("2001:db8::/32",),
+    "ipvanyaddress": (EXAMPLE_ADDRESS,),
+    "ipvanyinterface": ("192.0.2.1/24",),
+    "ipvanynetwork": ("192.0.2.0/24",),
+    "byte": ("ZXhhbXBsZQ==",),
+    "base64": ("ZXhhbXBsZQ==",),
     None: ("example", "EXAMPLE", "1"),
 }
 
@@ -42,9 +57,15 @@ def _build(schema: Any, root: Schema, path: tuple[str, ...]) -> Any:
     if kind == "object":
         return {name: _build(item, root, path) for name, item in schema.get("properties", {}).items()}
     if kind == "array":
-        item = _build(schema.get("items"), root, path)
-        return [] if item is None else [item] * max(1, schema.get("minItems", 1))
+        return _build_array(schema, root, path)
     return _build_scalar(schema, kind)
+
+
+def _build_array(schema: Schema, root: Schema, path: tuple[str, ...]) -> list[Any]:
+    if "prefixItems" in schema:
+        return [_build(item, root, path) for item in schema["prefixItems"]]
+    item = _build(schema.get("items"), root, path)
+    return [] if item is None else [item] * max(1, schema.get("minItems", 1))
 
 
 def _list_declared_values(schema: Schema) -> list[Any]:

@@ -63,6 +63,7 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
         selected=selected_type,
         has_search=len(types) >= MIN_TYPES_FOR_SEARCH,
         webhooks=endpoints,
+        has_broker=any(row.kind != HTTPS and not row.pull for row in rows),
     )
 
 

@@ -18,7 +18,14 @@ from django.utils import timezone
 import webhooks_app
 from tests.support.net.receiver import Receiver
 
-from . import batches_and_repairs, emission_times, event_origins, pins_and_personal_fields, waiting_work
+from . import (
+    batches_and_repairs,
+    emission_times,
+    event_origins,
+    pins_and_personal_fields,
+    single_pins,
+    waiting_work,
+)
 from .client import Api, create_key, emit_order
 
 
@@ -68,6 +75,7 @@ HAS_REPAIRS = HAS_EVENT_ORIGINS and VERSION != "0.5.0"
 HAS_EMISSION_TIMES = HAS_REPAIRS and VERSION != "0.6.0"
 HAS_MARKED_TESTS = HAS_EMISSION_TIMES and VERSION != "0.7.0"
 HAS_PINS = HAS_MARKED_TESTS and VERSION != "0.8.0"
+HAS_SINGLE_PINS = HAS_PINS and VERSION != "0.9.0"
 
 
 def get_inline() -> Any:
@@ -178,6 +186,8 @@ def fill(receiver: Any) -> dict[str, Any]:
         emissions = emission_times.fill_database(project)
     if HAS_PINS:
         pins = pins_and_personal_fields.fill_database(project)
+    if HAS_SINGLE_PINS:
+        single_pin = single_pins.fill_database(project)
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
     project.deliver()
@@ -199,6 +209,7 @@ def fill(receiver: Any) -> dict[str, Any]:
         **({"repairs": repairs} if HAS_REPAIRS else {}),
         **({"emissions": emissions} if HAS_EMISSION_TIMES else {}),
         **({"pins": pins} if HAS_PINS else {}),
+        **({"single_pin": single_pin} if HAS_SINGLE_PINS else {}),
     }
 
 

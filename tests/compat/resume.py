@@ -12,7 +12,14 @@ from django.test import Client
 
 import webhooks_app
 
-from . import batches_and_repairs, emission_times, event_origins, pins_and_personal_fields, waiting_work
+from . import (
+    batches_and_repairs,
+    emission_times,
+    event_origins,
+    pins_and_personal_fields,
+    single_pins,
+    waiting_work,
+)
 from .client import Api, emit_order
 
 
@@ -60,6 +67,7 @@ def resume(manifest: dict[str, Any]) -> dict[str, Any]:
         "repaired": batches_and_repairs.resume(api, manifest["repairs"]) if "repairs" in manifest else None,
         "overrides": emission_times.resume(api, manifest["emissions"]) if "emissions" in manifest else None,
         "repinned": pins_and_personal_fields.resume(manifest["pins"]) if "pins" in manifest else None,
+        "shown_pin": single_pins.resume(api, manifest["single_pin"]) if "single_pin" in manifest else None,
         "emitted": emitted,
         "repeated": [repeated.id, repeated.created],
         "reposted": reposted,

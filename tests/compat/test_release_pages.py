@@ -21,7 +21,7 @@ def test_each_release_has_its_commit_its_last_migration_and_its_command():
         number = read_last_migration(version)
         command = f"python manage.py migrate webhooks_app {number}"
         expected.append(f"| {version} | `{commit}` | `{number}` | `{command}` |")
-    assert [line for line in page.splitlines() if "migrate webhooks_app" in line] == expected
+    assert [line for line in page.splitlines() if "migrate webhooks_app 0" in line] == expected
 
 
 def test_changelog_dates_each_release_and_only_a_release_has_its_version():

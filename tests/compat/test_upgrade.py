@@ -29,6 +29,7 @@ since_0_6 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.6.0/sqlite")
 since_0_7 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.7.0/sqlite") :], indirect=True)
 since_0_8 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.8.0/sqlite") :], indirect=True)
 since_0_9 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.9.0/sqlite") :], indirect=True)
+since_0_10 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.10.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -340,3 +341,14 @@ def test_tenant_keeps_its_own_rate(upgrade):
 @since_0_9
 def test_endpoints_keep_their_idle_latency(upgrade):
     assert any(row["idle_latency_ms"] is not None for row in upgrade.after["endpointstate"])
+
+
+@since_0_10
+def test_endpoint_keeps_the_pin_of_one_type_and_its_minimum_concurrency(upgrade):
+    expected = {"api_version": None, "event_versions": {"parcel.sent": 2}, "min_in_flight": 30}
+    assert upgrade.shown_pin == expected
+
+
+@since_0_10
+def test_events_keep_their_size(upgrade):
+    assert any(row["body_bytes"] for row in upgrade.after["event"])

@@ -12,6 +12,7 @@ from . import (
     steps_0_7,
     steps_0_8,
     steps_0_9,
+    steps_0_10,
 )
 
 MODULES = {
@@ -24,6 +25,7 @@ MODULES = {
     (0, 7, 0): steps_0_7,
     (0, 8, 0): steps_0_8,
     (0, 9, 0): steps_0_9,
+    (0, 10, 0): steps_0_10,
 }
 
 

@@ -5,13 +5,11 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from types import EllipsisType
 from typing import Literal, cast
-from urllib.parse import urljoin
 
 from django.http import HttpRequest
 from django.utils.functional import Promise
 from django.views.decorators.debug import sensitive_variables
 
-from . import conf
 from .actions.access.actor import WEBHOOKS_READ
 from .actions.access.portal_links import MAX_LIFETIME_SECONDS, revoke_link, revoke_personal_links
 from .actions.access.portal_pages import create_link_to_page
@@ -79,9 +77,8 @@ def create_portal_link(
     errors = fields.ErrorCollector()
     errors.check(fields.clean_environment, environment)
     errors.raise_if_any()
-    site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
     with use_argument_names():
-        link, path = create_link_to_page(
+        link, url = create_link_to_page(
             replace(SYSTEM_ACTOR, environment=environment),
             request,
             page=_evaluate(page),
@@ -92,7 +89,7 @@ def create_portal_link(
             account_name=_evaluate(account_name),
             user_id=None if user is ... else _resolve_user_id(user),
         )
-    return PortalLink(link.row.public_id, urljoin(site, path), cast(datetime, link.row.expires_at))
+    return PortalLink(link.row.public_id, url, cast(datetime, link.row.expires_at))
 
 
 def _resolve_user_id(user: Reference) -> str:

@@ -1,12 +1,10 @@
 """The admin page that creates a single-use link to the customer portal."""
 
 from dataclasses import replace
-from urllib.parse import urljoin
 
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse
 
-from .. import conf
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ, WEBHOOKS_REPLAY
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS
 from ..actions.access.portal_pages import create_link_to_page
@@ -68,7 +66,7 @@ def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) ->
             values["tenant_id"] = request.GET["tenant_id"]
         actor = replace(staff_actor(request), environment=values.pop("environment") or "live")
         try:
-            link, path = create_link_to_page(actor, request, **values)
+            link, url = create_link_to_page(actor, request, **values)
         except ActionError as error:
             form.add_action_error(error)
         except ConfigurationError as error:
@@ -76,7 +74,6 @@ def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) ->
         else:
             if values.get("tenant_id"):
                 warn_about_unknown_tenant(request, values["tenant_id"], only_names=True)
-            url = urljoin(conf.current().SITE_URL or request.build_absolute_uri("/"), path)
             # Render inside the view, where sensitive_variables() hides the link from error reports.
             return render(
                 model_admin,

@@ -30,7 +30,7 @@ class _SiteRequest(HttpRequest):
         super().__init__()
         self.method = "GET"
         self.path = self.path_info = "/"
-        self._site_url = site_url or ""
+        self._site_url = (site_url or "").rstrip("/")
 
     @property
     def scheme(self) -> str:

@@ -5,7 +5,7 @@ import logging
 from dataclasses import replace
 from functools import lru_cache
 
-from django.urls import NoReverseMatch
+from django.urls import NoReverseMatch, get_script_prefix
 from django.utils.module_loading import import_string
 
 from ..conf import Settings, current
@@ -24,6 +24,7 @@ from ..db.callbacks import savepoint_if_atomic
 from ..db.reconnect import close_broken_connections
 from ..event_types import get_event_type
 from ..routing import reverse_url
+from ..site_urls import build_site_url
 from .encryption import get_fingerprints
 from .extensions import fail, get_format, isolate_errors
 
@@ -186,17 +187,19 @@ def get_schema_url(event_type: str, version: int | None = None) -> str:
 
     Without a version, the URL refers to the current schema.
     """
-    definition, site = get_event_type(event_type), current().SITE_URL
-    if definition is None or definition.schema is None or site is None or not _get_schema_prefix():
+    definition = get_event_type(event_type)
+    if definition is None or definition.schema is None or current().SITE_URL is None:
         return ""
     if version is not None and definition.lacks_schema(version):
         return ""
+    folder = _reverse_schema_folder(get_script_prefix())
     suffix = "" if version is None else f"@v{version}"
-    return f"{site}{_get_schema_prefix()}{url_name(definition.name)}{suffix}.json"
+    return build_site_url(f"{folder}{url_name(definition.name)}{suffix}.json") if folder else ""
 
 
-@lru_cache(maxsize=1)
-def _get_schema_prefix() -> str:
+@lru_cache(maxsize=8)
+def _reverse_schema_folder(script_prefix: str) -> str:
+    """Return the path below which the schemas are. It is cached by the prefix that `reverse()` adds."""
     try:
         return reverse_url("webhooks_app:schema", ["name"]).removesuffix("name.json")
     except NoReverseMatch:  # This process's URLconf does not include the API.

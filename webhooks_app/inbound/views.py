@@ -14,6 +14,7 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 from django.views.decorators.http import require_POST
 
 from ..conf import current
+from ..site_urls import build_site_url
 
 
 @csrf_exempt
@@ -92,11 +93,7 @@ def _build_error_response(status: int, code: str, detail: str) -> HttpResponse:
 
 def _get_public_url(request: HttpRequest) -> str:
     """Return the URL that the provider called. Behind a proxy, the request's own host can differ from it."""
-    site = current().SITE_URL
-    if site is None:
-        return request.build_absolute_uri()
-    parts = urlsplit(site)
-    return f"{parts.scheme}://{parts.netloc}{request.get_full_path()}"
+    return build_site_url(request.get_full_path(), request)
 
 
 def _get_other_encodings(request: HttpRequest, url: str) -> list[str]:

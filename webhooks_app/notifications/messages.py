@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import cache
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urljoin
+from urllib.parse import urlencode
 
 from django.conf import settings
 from django.core.mail import EmailMultiAlternatives
@@ -30,6 +30,7 @@ from ..ops.undelivered.account import load_account
 from ..pages.texts import get_endpoint_names, translated
 from ..pages.webhook import describe_disabled_reason, format_capped_count
 from ..routing import find_portal_path
+from ..site_urls import build_site_url
 from . import OwnerContact
 
 logger = logging.getLogger("webhooks_app.alerts")
@@ -107,8 +108,7 @@ def build_message(
 
 def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str:
     """Return the URL of the endpoint's page or recovery form, or "" if the portal has no such URL."""
-    site_url = current().SITE_URL
-    if not site_url or endpoint.scope == "platform":
+    if not current().SITE_URL or endpoint.scope == "platform":
         return ""
     try:
         home = find_portal_path(endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
@@ -117,7 +117,7 @@ def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str
         return ""
     if home is None:
         return ""
-    url = urljoin(site_url, f"{home}{endpoint.public_id}/")
+    url = build_site_url(f"{home}{endpoint.public_id}/")
     if recover_since is None:
         return url
     return f"{url}recover/?" + urlencode({"since": recover_since.isoformat(timespec="seconds")})

@@ -1,7 +1,6 @@
 """Sample consumers for a pull endpoint."""
 
 from typing import Any, Final
-from urllib.parse import urljoin
 
 from django.http import HttpRequest
 from django.template.loader import render_to_string
@@ -11,6 +10,7 @@ from .. import conf
 from ..actions.endpoints.keys import get_current_schemes
 from ..models import Endpoint
 from ..routing import get_url_arguments, load_url_arguments, reverse_url, use_url_language
+from ..site_urls import build_site_url
 
 _EXTENSIONS: Final = {"Python": "py", "curl": "sh"}
 
@@ -29,7 +29,7 @@ def build_consumer_context(request: HttpRequest, endpoint: Endpoint) -> dict[str
     except NoReverseMatch:
         return {}
     context = {
-        "url": urljoin(settings.SITE_URL, path) if settings.SITE_URL else request.build_absolute_uri(path),
+        "url": build_site_url(path, request),
         "has_v1": "v1" in get_current_schemes(endpoint.secrets.all()),
         "ack_seconds": settings.PULL_ACK_SECONDS,
     }

@@ -13,6 +13,7 @@ from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...exceptions import InvalidRequest
 from ...routing import find_portal_path
+from ...site_urls import add_script_prefix, build_site_url
 from ..endpoints.fields import ErrorCollector
 from .actor import Actor
 from .portal_links import Link, create_link
@@ -32,7 +33,7 @@ _PUBLIC_ID: Final = re.compile(r"[a-z]{3}_[A-Za-z0-9]+")
 def create_link_to_page(
     actor: Actor, request: HttpRequest | None, *, page: object = None, **options: Any
 ) -> tuple[Link, str]:
-    """Create a link with the options of `create_link()`, and return it with its path and query.
+    """Create a link with the options of `create_link()`, and return it with its URL.
 
     Raises:
         ConfigurationError: URL_ARGUMENTS does not supply the arguments of the portal's URL.
@@ -46,8 +47,8 @@ def create_link_to_page(
         errors = ErrorCollector()
         page_path = None if page is None else errors.check(resolve_page, page, home)
         errors.raise_if_any()
-    query = "?" + urlencode({"next": page_path}) if page_path else ""
-    return link, f"{home}enter/{link.token}/{query}"
+    query = "?" + urlencode({"next": add_script_prefix(page_path, request)}) if page_path else ""
+    return link, build_site_url(f"{home}enter/{link.token}/{query}", request)
 
 
 def resolve_page(page: object, home: str) -> str:

@@ -1,12 +1,9 @@
 """Views for /v1/portal-links, which give portal access to users of a separate application."""
 
-from urllib.parse import urlsplit
-
 from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from ... import conf
 from ...actions.access.actor import VIEW_PERMISSIONS
 from ...actions.access.portal_links import revoke_link
 from ...actions.access.portal_pages import create_link_to_page
@@ -46,10 +43,8 @@ class PortalLinkViewSet(ApiViewSet):
             )
         values = self.validated_data()
         check_owner(request, values)
-        link, path = create_link_to_page(self.actor, request, **values)
-        site_url = conf.current().SITE_URL or request.build_absolute_uri("/")
-        site = urlsplit(site_url)
-        return self.respond(link.row, link=f"{site.scheme}://{site.netloc}{path}")
+        link, url = create_link_to_page(self.actor, request, **values)
+        return self.respond(link.row, link=url)
 
     @Operation(
         "deletePortalLink",

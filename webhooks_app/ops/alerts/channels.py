@@ -17,6 +17,7 @@ from ...core.states import AttemptResult
 from ...destinations.network import get_net_options
 from ...net.request import Request
 from ...net.transport import build_transport
+from ...site_urls import build_site_url
 from .emails import TIMEOUT_SECONDS, send_email
 
 
@@ -40,14 +41,13 @@ def get_channels() -> dict[str, Channel]:
 
 def admin_url(name: str, *args: Any) -> str:
     """Return the absolute URL of an admin page, or "" without SITE_URL or if no admin site has the page."""
-    site_url = current().SITE_URL
-    if not site_url:
+    if not current().SITE_URL:
         return ""
     # A worker has no request from which to identify the admin site, so it tries every admin site, starting
     # with the default site.
     for namespace in ("admin", *get_resolver().app_dict.get("admin", ())):
         with suppress(NoReverseMatch):
-            return site_url.rstrip("/") + reverse(f"{namespace}:{name}", args=args)
+            return build_site_url(reverse(f"{namespace}:{name}", args=args))
     return ""
 
 

@@ -1,0 +1,55 @@
+"""An absolute link has the path of the site once, whether or not its thread has a script prefix."""
+
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+from django.test.utils import override_script_prefix
+from django.urls import reverse
+
+from webhooks_app import create_portal_link
+from webhooks_app.ops.alerts.channels import admin_url
+
+pytestmark = pytest.mark.django_db
+
+SITE = "https://www.example.com"
+
+
+@pytest.mark.parametrize("slash", ["", "/"])
+@pytest.mark.parametrize(
+    ("site_path", "script_name", "thread_prefix", "expected"),
+    [
+        ("", None, "/", ""),
+        ("", "/", "/", ""),
+        ("", "/app", "/", "/app"),
+        ("", "/app/", "/app/", "/app"),
+        ("", None, "/app/", "/app"),
+        ("/app", None, "/", "/app"),
+        ("/app", None, "/app/", "/app"),
+        ("/app", "/app", "/", "/app"),
+        ("/app", "/app", "/app/", "/app"),
+        ("/ad", None, "/", "/ad"),
+        ("", "/admin", "/", "/admin"),
+        ("", "/my café", "/", "/my%20caf%C3%A9"),
+        ("", "/my café", "/my café/", "/my%20caf%C3%A9"),
+    ],
+)
+def test_link_has_the_path_once(settings, site_path, slash, script_name, thread_prefix, expected):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": SITE + site_path + slash}
+    settings.FORCE_SCRIPT_NAME = script_name
+    home = expected + reverse("webhooks_portal:webhooks")
+    with override_script_prefix(thread_prefix):
+        assert admin_url("index") == f"{SITE}{expected}/admin/"
+        link = create_portal_link(tenant="acme", page=reverse("webhooks_portal:deliveries"))
+    assert link.url.startswith(f"{SITE}{home}enter/")
+    assert parse_qs(urlsplit(link.url).query) == {"next": [f"{home}deliveries/"]}
+
+
+def test_path_that_is_part_of_the_urlconf_is_not_repeated(settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": f"{SITE}/admin"}
+    assert admin_url("index") == f"{SITE}/admin/"
+
+
+def test_request_knows_where_the_site_is_mounted(settings, rf):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": f"{SITE}/home"}
+    link = create_portal_link(tenant="acme", request=rf.get("/"))
+    assert link.url.startswith(f"{SITE}{reverse('webhooks_portal:webhooks')}enter/")

@@ -38,6 +38,7 @@ def run_once(*arguments):
     ("arguments", "message"),
     [
         (["--max-seconds", "5"], "requires --once"),
+        (["--once", "--reload"], "--reload cannot be used with --once"),
         (["--once", "--max-seconds", "0"], "must be between"),
         (["--once", "--max-seconds", "nan"], "must be between"),
     ],

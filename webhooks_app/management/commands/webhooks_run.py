@@ -16,6 +16,7 @@ from ...pipeline.fan_out.entries import has_pending_entries
 from ...worker import pruning, standalone
 from ...worker.loop import DEFAULT_POLL_SECONDS
 from ...worker.process import dedicate_connection
+from .. import reloading
 from ..base import DatabaseCommand
 
 DEFAULT_INTERVAL_SECONDS = 0.2
@@ -35,7 +36,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Add the options for the polling interval and for a single run."""
+        """Add the options for the polling interval, a single run and reloading."""
         parser.add_argument(
             "--interval",
             type=float,
@@ -48,6 +49,17 @@ class Command(DatabaseCommand):
             type=float,
             help=f"With --once, start no new work after this time. Default: {DEFAULT_MAX_SECONDS:.0f}.",
         )
+        parser.add_argument(
+            "--reload",
+            action="store_true",
+            help="Restart when code or settings change. For development only.",
+        )
+
+    def execute(self, *args: Any, **options: Any) -> str | None:
+        """With --reload, leave the system checks to the child, so that each message is printed once."""
+        if options.get("reload") and not reloading.is_child():
+            options["skip_checks"] = True
+        return super().execute(*args, **options)
 
     def handle(
         self,
@@ -55,6 +67,7 @@ class Command(DatabaseCommand):
         interval: float | None = None,
         once: bool = False,
         max_seconds: float | None = None,
+        reload: bool = False,
         **options: Any,
     ) -> None:
         """Run until a signal arrives, then wait for in-flight requests to be recorded."""
@@ -69,10 +82,13 @@ class Command(DatabaseCommand):
             raise CommandError("--max-seconds requires --once")
         if max_seconds is not None and not 1 <= max_seconds <= 86_400:
             raise CommandError("--max-seconds must be between 1 and 86400")
+        if reload and once:
+            raise CommandError("--reload cannot be used with --once")
+        if reload and not reloading.is_child():
+            reloading.run_with_restarts(_catch_stop_signals(), self.stderr.write)
+            return
         self._check_schema(once=once)
-        stop = threading.Event()
-        for signal_number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(signal_number, lambda *_: stop.set())
+        stop = _catch_stop_signals()
         if once:
             _run_once(stop, interval, max_seconds or DEFAULT_MAX_SECONDS)
             return
@@ -105,6 +121,23 @@ class Command(DatabaseCommand):
                 raise CommandError(message) from error
             self.stderr.write(f"{message}\nWaiting for the database.")
         connections[alias].close()
+
+
+def _catch_stop_signals() -> threading.Event:
+    """Return an event that SIGTERM and Ctrl-C set."""
+    stop = threading.Event()
+    has_signal = False
+
+    def handle_signal(*_: object) -> None:
+        nonlocal has_signal
+        # A second signal can interrupt this handler, and would wait forever for the event's lock.
+        if not has_signal:
+            has_signal = True
+            stop.set()
+
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signal_number, handle_signal)
+    return stop
 
 
 def _run_once(stop: threading.Event, interval: float, max_seconds: float) -> None:

@@ -198,6 +198,12 @@ def test_snapshot_endpoint_is_not_pinned_if_the_setting_is_off(deploy, create):
     assert "PIN_SNAPSHOT_ENDPOINTS" in run("webhooks_pin", endpoint.public_id, *PIN_ALL[2:]).fault
 
 
+def test_command_names_the_unknown_type(deploy):
+    deploy(paid=2)
+    result = run("webhooks_pin", "--all", "--type", "order.paid", "--type", "typo", "--to", "1")
+    assert "--type 'typo' is not a registered event type" in result.fault
+
+
 @pytest.mark.parametrize(
     ("name", "version", "expected"),
     [

@@ -130,7 +130,10 @@ def check_request(actor: Actor, event_type: str, version: int) -> EventType:
     require(actor, WEBHOOKS_MANAGE)
     definition = get_event_type(event_type) if isinstance(event_type, str) else None
     if definition is None:
-        message = "is not a registered event type; pin it from the code that registers its new version"
+        message = (
+            f"{event_type!r} is not a registered event type; "
+            "pin it from the code that registers its new version"
+        )
         raise InvalidRequest([("event_type", message)])
     if isinstance(version, bool) or not isinstance(version, int) or not 1 <= version <= definition.version:
         message = f"must be a whole number from 1 to {definition.version}, the version of {event_type}"

@@ -1,5 +1,6 @@
 """A count that is cut short or times out does not prevent a job, and is shown as a lower bound."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -15,13 +16,16 @@ from webhooks_app.actions.deliveries import missed_counts
 from webhooks_app.actions.jobs import recover as recovery
 from webhooks_app.actions.retention import erase as erasure
 from webhooks_app.admin import repairs
-from webhooks_app.models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, RateBucket
+from webhooks_app.models import Delivery, Downtime, Endpoint, EndpointState, Job, OutboxEntry, RateBucket
+from webhooks_app.ops.undelivered.account import load_account
 from webhooks_app.pages.recovery import list_recovery_presets
 from webhooks_app.pipeline.emitting.quotas import ROW_BYTES
 
 __all__ = ["visitor"]
 
 pytestmark = pytest.mark.django_db
+
+ZERO_BOUND = re.compile(r"[\s>]0\+")
 
 
 def hang(*arguments):
@@ -63,6 +67,47 @@ def test_pages_show_a_lower_bound_and_start_the_recovery(busy_endpoint, network,
 
     assert "1+" in progress.text
     assert counts(finished(Job.objects.get())) == ("succeeded", 5, 5, 0)
+
+
+def test_pages_show_a_lower_bound_of_zero_without_a_number(busy_endpoint, network, visitor, admin_client):
+    Delivery.objects.update(state="delivered")
+    since = {"since": yesterday().isoformat()}
+    admin_url = reverse("admin:webhooks_app_endpoint_verb", args=[busy_endpoint.pk, "recover"])
+    pages = [admin_client.get(admin_url), admin_client.post(admin_url, since)]
+    network(ACTOR_RESOLVER="tests.support.pages.portal_fixtures.actor_of")
+    client = visitor("ann@acme")
+    url = reverse("webhooks_portal:recover", args=[busy_endpoint.public_id])
+    forms = [client.get(url), client.post(url, {**since, "expected": 0})]
+    pages.append(client.post(url, {**since, "confirmed": 1}, follow=True))
+    pages.append(admin_client.get(reverse("admin:webhooks_app_job_change", args=[Job.objects.get().pk])))
+
+    assert [page.request["PATH_INFO"] for page in pages + forms if ZERO_BOUND.search(page.text)] == []
+    assert all(re.search(r"Recover events\s*</button>", form.text) for form in forms)
+    assert counts(finished(Job.objects.get())) == ("succeeded", 4, 4, 0)
+
+
+@pytest.mark.parametrize("tenant_id", ["acme", None])
+@pytest.mark.parametrize("backdating", [timedelta(0), timedelta(hours=5)])
+def test_count_includes_what_the_page_of_the_endpoint_has_counted(monkeypatch, tenant_id, backdating):
+    monkeypatch.setattr(missed_counts, "MAX_EXAMINED_EVENTS", 2)
+    endpoint = make_endpoint(tenant_id=tenant_id, events=["order.*"])
+    Endpoint.objects.update(created_at=yesterday())
+    for age in (timedelta(hours=9), timedelta(hours=8)):
+        during = timezone.now() - age
+        events = [make_event(age=age + backdating, fanned_out_at=during) for _ in range(4)]
+        make_delivery(endpoint, events[0], state="exhausted")
+        margin = timedelta(minutes=10)
+        Downtime.objects.create(
+            endpoint=endpoint, since=during - margin, until=during + margin, last_event_id=events[-1].pk
+        )
+    for hours in (3, 2, 1):
+        make_event(age=timedelta(hours=hours), type="user.created")
+    account = load_account("default", Endpoint.objects.get(), timezone.now())
+
+    job = recovery.recover(OPERATOR, endpoint, since=account.missed_since)
+
+    assert job.total == account.recoverable == 8
+    assert counts(finished(job)) == ("succeeded", 8, 8, 0)
 
 
 def test_primary_preset_omits_dismissed_events(monkeypatch):
@@ -112,7 +157,8 @@ def test_recovery_of_everyone_starts_although_its_count_is_cut_short(admin_clien
     make_delivery(make_endpoint(), state="exhausted")
     url = reverse("admin:webhooks_app_job_recover_all")
     page = admin_client.post(url, {"since": "2h"}).text
-    assert "0+ deliveries" in page
+    assert "The deliveries were not counted" in page
+    assert not ZERO_BOUND.search(page)
     assert 'type="submit" class="default" value="Recover everyone"' in page
 
     admin_client.post(url, {"since": "2h", "confirmed": "yes"})

@@ -36,6 +36,7 @@ LIMITS = {
     "actions.deliveries.missed.MAX_CHUNKS": 2,
     "actions.deliveries.newest.MAX_MERGED_OWNERS": 20,
     "actions.deliveries.missed_counts.MAX_EXAMINED_EVENTS": 200,
+    "actions.deliveries.missed_counts.MAX_SCANNED_EVENTS": 200,
     "actions.endpoints.preview.MAX_SCANNED_EVENTS": 200,
     "actions.jobs.retry_now.MAX_INLINE_DELIVERIES": 10,
     "admin.base.MAX_COUNTED_ROWS": 200,

@@ -17,6 +17,7 @@ from ..actions.deliveries.attempt import send_test
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
+from ..core.counts import LowerBound
 from ..core.ids import parse_id
 from ..db import transactions
 from ..destinations.kinds import is_signed
@@ -26,6 +27,7 @@ from ..models.endpoint import FAILING, WORKED
 from ..ops.holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
 from ..ops.overview import build_other_filters, needs_attention
 from ..pages import texts
+from ..pages.texts import format_number
 from ..pages.webhook import build_endpoint_rows
 from ..tenancy import attach_owner_names, build_bulk_suspension_filter, find_tenants
 from . import display
@@ -117,7 +119,8 @@ class StatusFilter(ConditionFilter):
         for choice, (name, count) in zip(super().choices(changelist), totals.items(), strict=True):
             # A "+" marks a count that may be too low because counting stopped at the limit.
             scanned_count = deleted_count if name == "deleted" else totals["all"]
-            yield {**choice, "count": f"{count:,}{'+' if scanned_count == MAX_COUNTED_ROWS else ''}"}
+            is_capped = scanned_count == MAX_COUNTED_ROWS
+            yield {**choice, "count": format_number(LowerBound(count)) if is_capped else f"{count:,}"}
         if label := self.linked_labels.get(self.value() or ""):
             yield {
                 "selected": True,

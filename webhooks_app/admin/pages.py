@@ -19,7 +19,7 @@ from django.utils.html import format_html
 
 from ..actions.access.actor import Actor
 from ..actions.endpoints.keys import NewKeys
-from ..core.counts import get_count_suffix
+from ..core.counts import get_count_suffix, is_uncounted
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint, Job
 from ..pages import texts
@@ -111,8 +111,7 @@ def handle_action_page(
         try:
             if action.count and CONFIRMATION_FIELD not in request.POST:
                 total = action.count(actor, obj, values)
-                selected = f"Selected deliveries: {total:,}{get_count_suffix(total)}."
-                text = selected if total else "No deliveries match your selection."
+                text = _describe_selection(total)
                 button, is_counted = action.button if total else "", True
             else:
                 result = action.run(actor, obj, values)
@@ -162,6 +161,14 @@ def _report_result(
     else:
         messages.success(request, result)
     return None
+
+
+def _describe_selection(total: int) -> str:
+    if is_uncounted(total):
+        return "Your selection has too many events to count. The job sends any that were missed."
+    if not total:
+        return "No deliveries match your selection."
+    return f"Selected deliveries: {total:,}{get_count_suffix(total)}."
 
 
 def _add_recovery_link(model_admin: WebhooksAdmin, endpoint: Endpoint, message: object) -> str:

@@ -14,6 +14,11 @@ class LowerBound(int):
         return True
 
 
+def is_uncounted(count: object) -> bool:
+    """Return whether a count stopped before it found anything, so that it has no number to show."""
+    return isinstance(count, LowerBound) and count == 0
+
+
 def get_count_suffix(count: object) -> str:
     """Return the sign that follows a count if it is a lower bound."""
     return "+" if isinstance(count, LowerBound) else ""

@@ -14,7 +14,7 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import get_language_bidi, gettext, pgettext
 
-from ..core.counts import get_count_suffix
+from ..core.counts import get_count_suffix, is_uncounted
 from ..core.json.numbers import ExactEncoder, loads_exact
 from ..core.text.readable import make_block_readable, make_readable
 from ..core.text.texts import Text
@@ -56,7 +56,12 @@ def isolate_bidi(text: str) -> str:
 
 
 def format_number(number: Any) -> str:
-    """Format a number with the thousands separator of the active language, and a lower bound with "+"."""
+    """Format a number with the thousands separator of the active language, and a lower bound with "+".
+
+    A lower bound of zero says nothing, so its text is empty.
+    """
+    if is_uncounted(number):
+        return ""
     return number_format(number, force_grouping=True) + get_count_suffix(number)
 
 

@@ -1,24 +1,26 @@
 """Count the events that a recovery would queue, at a cost that does not grow with the endpoint's traffic."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
-from django.db.models import Count, Q, QuerySet
+from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 
 from ... import conf
 from ...core.counts import LowerBound
 from ...db.time_keys import find_key_range
 from ...db.transactions import StatementTimeout, statement_timeout
-from ...models import Delivery, Endpoint, Event
+from ...models import Delivery, Downtime, Endpoint, Event
+from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET
 from .cancel import select_queued
+from .downtime_events import MAX_PERIODS, MAX_SCANNED_EVENTS, select_newest_first
 from .eligible import EligibleEvents, has_payload
 from .missed import RECOVERABLE_STATES, TimeRange, filter_missed
 
 # A recovery does not restart a pending delivery whose next retry is due within this time anyway.
 MIN_RETRY_DELAY: Final = timedelta(minutes=1)
 # A count examines this many of the newest events. Of the older ones, it finds up to as many with a failed
-# delivery, which have their own index.
+# delivery, which have their own index, and those of the periods in which the endpoint was disabled.
 MAX_EXAMINED_EVENTS: Final = 25_000
 COUNT_TIMEOUT_SECONDS: Final = 5.0
 
@@ -65,6 +67,10 @@ def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, ranges: Sequence
     )
     older = missed.filter(~is_newest, pk__in=failed.values("event_id")[:MAX_EXAMINED_EVENTS])
     parts.append(_count_each(eligible.exclude_filtered(older), event_filters))
+    has_delivery = Exists(Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk")))
+    for is_in_downtime in _build_downtime_filters(eligible, endpoint, longest):
+        unqueued = missed.filter(~is_newest, is_in_downtime, ~has_delivery)
+        parts.append(_count_each(eligible.exclude_filtered(unqueued), event_filters))
     totals = []
     for time_range, counts in zip(ranges, zip(*parts, strict=True), strict=True):
         is_cut_short = time_range == longest or _build_newest_filter(eligible, endpoint, time_range)
@@ -85,6 +91,20 @@ def _build_newest_filter(eligible: EligibleEvents, endpoint: Endpoint, time_rang
     values = events.order_by(f"-{column}").values_list(column, flat=True)
     first_omitted = values[MAX_EXAMINED_EVENTS : MAX_EXAMINED_EVENTS + 1].first()
     return Q() if first_omitted is None else Q(**{f"{column}__gt": first_omitted})
+
+
+def _build_downtime_filters(
+    eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange
+) -> Iterator[Q]:
+    """Yield disjoint filters for the events that the endpoint's page examines, one for each past downtime."""
+    periods = Downtime.objects.using(conf.current().DATABASE).filter(
+        endpoint=endpoint.pk, until__gte=time_range.since - MAX_FUTURE_OFFSET
+    )
+    follows_previous = Q()
+    for period in reversed(periods.order_by("-until")[:MAX_PERIODS]):
+        scanned = select_newest_first(eligible, endpoint, period).values("pk")[:MAX_SCANNED_EVENTS]
+        yield follows_previous & Q(pk__in=scanned, fanned_out_at__lte=period.until)
+        follows_previous = Q(fanned_out_at__gt=period.until)
 
 
 def _count_each(rows: QuerySet[Any], filters: Sequence[Q]) -> list[int]:

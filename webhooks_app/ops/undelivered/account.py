@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Final
 from urllib.parse import urlsplit
 
+from ...actions.deliveries.downtime_events import MAX_PERIODS
 from ...actions.deliveries.eligible import EligibleEvents
 from ...core.errors.causes import Cause, FixedBy
 from ...core.monitoring.network import OUTAGE_CAUSE
@@ -33,7 +34,7 @@ from ..sample import get_latest_failures
 from . import counts
 from .backlog import get_backlog_seconds
 from .concurrency import ConcurrencyHold, find_concurrency_hold
-from .downtime import MAX_PERIODS, Unqueued, count_unqueued
+from .downtime import Unqueued, count_unqueued
 from .outbox import find_stuck_events
 from .rate_limits import find_limiting_rate
 from .recoverable import count_recoverable_failures, count_recoverable_retries

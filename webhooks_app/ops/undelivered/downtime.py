@@ -10,6 +10,12 @@ from typing import Any, Final, NamedTuple
 
 from django.db.models import Count, Exists, Min, OuterRef, Q, QuerySet
 
+from ...actions.deliveries.downtime_events import (
+    MAX_EVENT_AGE,
+    MAX_PERIODS,
+    MAX_SCANNED_EVENTS,
+    select_newest_first,
+)
 from ...actions.deliveries.eligible import EligibleEvents, has_payload
 from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...actions.jobs.recover import MAX_FAN_OUT_DURATION
@@ -21,11 +27,6 @@ from ...tenancy import load_retention
 from ..holds import DISABLED
 from . import counts
 
-# A count reads at most this many events for each period, and at most this many periods.
-MAX_SCANNED_EVENTS: Final = 50_000
-MAX_PERIODS: Final = 20
-# The events are indexed by `occurred_at`, so one that occurred this long before the period is not found.
-MAX_EVENT_AGE: Final = timedelta(days=1)
 MAX_CHECKED_DOWNTIMES: Final = 20
 
 # The columns that decide whether an event matches an endpoint, apart from its payload.
@@ -128,7 +129,7 @@ def _build_queries(
 
     The first has those without a delivery. The second has a row if the first skips any.
     """
-    scanned = _select_newest_first(eligible, endpoint, period, max_age).values("pk")
+    scanned = select_newest_first(eligible, endpoint, period, max_age).values("pk")
     deliveries = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"))
     rows = eligible.select_matching().filter(
         ~Exists(deliveries),
@@ -140,17 +141,6 @@ def _build_queries(
     )
     unread = Event.objects.using(rows.db).filter(pk__in=scanned[MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1])
     return rows, unread.filter(fanned_out_at__gt=after).values("pk")
-
-
-def _select_newest_first(
-    eligible: EligibleEvents, endpoint: Endpoint, period: Downtime, max_age: timedelta
-) -> QuerySet[Event]:
-    """Return the events in the endpoint's scope, from the end of the period backward, in index order."""
-    rows = eligible.select_in_scope()
-    if endpoint.scope == "platform":
-        return (rows.filter(pk__lte=period.last_event_id) if period.pk else rows).order_by("-pk")
-    time_range = (period.since - max_age, period.until + MAX_FUTURE_OFFSET)
-    return rows.filter(occurred_at__range=time_range).order_by("-occurred_at", "-pk")
 
 
 def delete_settled_downtimes(alias: str) -> None:

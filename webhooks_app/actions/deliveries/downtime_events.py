@@ -1,0 +1,27 @@
+"""Find the events of a period in which an endpoint was disabled, at a bounded cost."""
+
+from datetime import timedelta
+from typing import Final
+
+from django.db.models import QuerySet
+
+from ...models import Downtime, Endpoint, Event
+from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET
+from .eligible import EligibleEvents
+
+# A count reads at most this many events for each period, and at most this many periods.
+MAX_SCANNED_EVENTS: Final = 50_000
+MAX_PERIODS: Final = 20
+# The events are indexed by `occurred_at`, so one that occurred this long before the period is not found.
+MAX_EVENT_AGE: Final = timedelta(days=1)
+
+
+def select_newest_first(
+    eligible: EligibleEvents, endpoint: Endpoint, period: Downtime, max_age: timedelta = MAX_EVENT_AGE
+) -> QuerySet[Event]:
+    """Return the events in the endpoint's scope, from the end of the period backward, in index order."""
+    rows = eligible.select_in_scope()
+    if endpoint.scope == "platform":
+        return (rows.filter(pk__lte=period.last_event_id) if period.pk else rows).order_by("-pk")
+    time_range = (period.since - max_age, period.until + MAX_FUTURE_OFFSET)
+    return rows.filter(occurred_at__range=time_range).order_by("-occurred_at", "-pk")

@@ -14,6 +14,7 @@ IBAN = "DE89370400440532013000"
 SHAPES = {
     "order.paid@v1": {"total": "12.50", "email": EMAIL},
     "order.paid@v2": {"amount": "12.50", "contact": EMAIL},
+    "order.settled@v1": {"amount": "12.50", "contact": EMAIL},
     "payout.made@v1": {"iban": IBAN, "state": "new"},
     "payout.made@v2": {"bank": IBAN, "status": "new"},
     "invoice.sent@v1": {"iban": IBAN, "email": EMAIL},
@@ -182,7 +183,7 @@ def test_year_of_changes(stage):
     assert release.schemas("lock").count("Warning") == 0
     year.deploy(release)
     assert f"only to retired types: 1, including {invoices.public_id}" in year.diagnose()
-    code = 'from shop.subscriptions import *; add_new_name("invoice.sent", "invoice.issued")'
+    code = 'from shop.subscriptions import *; add_new_name("invoice.sent", "invoice.issued", ["email"])'
     release.manage("shell", "-c", code)
     for versions in year.wanted.values():
         versions["invoice.issued"] = None
@@ -210,6 +211,21 @@ def test_year_of_changes(stage):
     year.deploy(release)
     report = year.diagnose()
     assert not [text for text in ("W006", "not registered", "only to retired", "opted in") if text in report]
+
+    # Rename that type. One endpoint still has an opt-in for the ended version.
+    year.types["order.settled"] = {"schema": describe("order.settled@v1"), "personal": ["contact"]}
+    year.labels.append("order.settled@v1")
+    release = year.build("renamed")
+    (release.folder / "shop/apps.py").write_text(
+        apps.read_text().replace("version=2,", "version=2, retired=True,")
+    )
+    year.deploy(release)
+    code = 'from shop.subscriptions import *; add_new_name("order.paid", "order.settled", ["contact"])'
+    release.manage("shell", "-c", code)
+    for name in ("thin", "fat"):
+        year.wanted[name]["order.settled"] = None
+    year.flow()
+    stage.settle()
 
     hashes = set()
     for name, expected in year.expected.items():

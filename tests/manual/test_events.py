@@ -8,11 +8,13 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from rest_framework import serializers
 
 from tests.support.manual import find_example, read_payloads
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import headers_of, reply
-from webhooks_app import endpoints, event_type, event_types
+from webhooks_app import connect_model, endpoints, event_type, event_types
+from webhooks_app.connect import bindings
 from webhooks_app.exceptions import InvalidEvent
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -143,9 +145,36 @@ def test_subscribers_get_a_renamed_type_with_their_opt_ins(order_paid, run_examp
     event_types._types.clear()
     event_type("order.paid", personal=["email"], retired=True)
     event_type("order.settled", personal=["email"])
-    run_example("howto/event-types.md", "def add_new_name").add_new_name("order.paid", "order.settled")
+    run_example("howto/event-types.md", "def add_new_name").add_new_name(
+        "order.paid", "order.settled", ["email"]
+    )
     emit_for("acme", type="order.settled", data=PAID)
     assert deliver() == [("order.settled", PAID)]
+
+
+@pytest.mark.parametrize("register_types", [False, True])
+def test_renamed_type_of_a_connected_model_arrives_once(run_example, shop, customer, deliver, register_types):
+    class OrderSerializer(serializers.Serializer):
+        status = serializers.CharField()
+
+    def deploy(emitted_name):
+        bindings.registry.clear()
+        event_types._types.clear()
+        event_type("order.created", schema=OrderSerializer, personal=["status"], retired=True)
+        event_type("order.placed", schema=OrderSerializer, personal=["status"])
+        options = {"serializer": OrderSerializer, "tenant": "customer_id", "register_types": register_types}
+        connect_model(shop.Order, events={"created": emitted_name}, **options)
+
+    event_type("order.created", schema=OrderSerializer, personal=["status"])
+    endpoint = EndpointFactory(tenant_id=str(customer.pk), events=["order.created"], ordering="fifo")
+    endpoints.update(endpoint, payload_mode="fat", acknowledged_fields=["order.created:status"])
+    deploy("order.created")
+    example = run_example("howto/event-types.md", "def add_new_name")
+    example.add_new_name("order.created", "order.placed", ["status"])
+    shop.Order.objects.create(customer=customer, total=5, status="first")
+    deploy("order.placed")
+    shop.Order.objects.create(customer=customer, total=5, status="second")
+    assert deliver() == [("order.created", {"status": "first"}), ("order.placed", {"status": "second"})]
 
 
 def test_endpoint_receives_only_large_orders_from_its_channel(run_example, deliver):

@@ -6,11 +6,11 @@ Each value is a `PipelineLock` row named `prune:<field>`. Times are in Unix mill
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from django.db import transaction
 from django.db.models import F, QuerySet
 
 from ..models import PipelineLock
 from . import transactions
+from .client_timeouts import atomic_with_client_timeouts
 
 # The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. Earlier releases
 # also create it in their first run.
@@ -55,7 +55,7 @@ def load_state(alias: str) -> PruningState:
 def request_run(alias: str) -> None:
     """Ask the workers to prune. If a run is in progress, another one follows it."""
     now = _prepare_write(alias)
-    with transaction.atomic(using=alias):
+    with atomic_with_client_timeouts(alias):
         _select(alias, "request_number").update(value=F("value") + 1)
         _select(alias, "pending_since").filter(value=0).update(value=_to_value(now))
 
@@ -79,7 +79,7 @@ def record_failure(alias: str) -> None:
 def record_finish(alias: str, request_number: int) -> None:
     """Record that a run has finished. It satisfies the requests up to `request_number`."""
     record_progress(alias)
-    with transaction.atomic(using=alias):
+    with atomic_with_client_timeouts(alias):
         # The update changes nothing, but locks the row against a concurrent request.
         if _select(alias, "request_number").filter(value=request_number).update(value=request_number):
             _select(alias, "pending_since").update(value=0)

@@ -13,9 +13,10 @@ from django.db import InterfaceError, InternalError, OperationalError, connectio
 from django.utils import timezone
 
 from .batching import BatchCursor, Result, supports_batching
+from .client_timeouts import get_tcp_settings
 from .dialect import Dialect, Params, Row, get_dialect
 from .dialect.base import Table
-from .dialect.postgresql import get_transaction_settings
+from .dialect.postgresql import format_local_settings, get_transaction_settings
 from .drivers import execute_directly, sqlstate
 from .mysql.session import copy_with_timeouts, short_transaction
 
@@ -230,21 +231,27 @@ def _run_once(
     batched: bool = False,
 ) -> T:
     connection = connections[alias]
-    dialect, is_outermost = get_dialect(connection), connection.get_autocommit()
+    dialect = get_dialect(connection)
+    is_outermost = connection.get_autocommit()
     if connection.vendor == "mysql" and is_outermost:
         with short_transaction(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
             return work(tx)
+    settings: dict[str, str] = {}
+    if connection.vendor == "postgresql":
+        settings = get_transaction_settings(durable=durable, short_lock_timeout=short_lock_timeout)
+        if is_outermost:
+            settings |= get_tcp_settings(connection)
     if batched and is_outermost and supports_batching(connection):
         # `atomic()` sends nothing here, because the cursor sends BEGIN and COMMIT with other statements.
         with transaction.atomic(using=alias):
             cursor = BatchCursor(connection)
-            cursor.begin(get_transaction_settings(durable=durable, short_lock_timeout=short_lock_timeout))
+            cursor.begin(settings)
             with connection.execute_wrapper(cursor.flush_before):
                 result = work(Tx(alias, cursor, dialect, skip_locked))
             connection.validate_no_broken_transaction()
             cursor.commit()
             return result
-    timeouts_sql = dialect.timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
+    timeouts_sql = format_local_settings(settings)
     with _atomic_with_local_timeouts(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
         if timeouts_sql and is_outermost:
             execute_directly(connection, f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {timeouts_sql}")

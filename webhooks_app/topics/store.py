@@ -16,6 +16,7 @@ from ..core.ids import parse_id, topic_event_id
 from ..core.json.strict_json import loads
 from ..core.text.untrusted import escape_unprintable
 from ..core.validation import InvalidValue
+from ..db.client_timeouts import atomic_with_client_timeouts
 from ..db.drivers import sqlstate
 from ..db.transactions import db_now, open_cursor
 from ..events import record_drafts
@@ -91,7 +92,7 @@ def _write_batch(
                 )
     for index in _find_stored_before_upgrade(alias, subscription, events):
         del events[index]
-    with transaction.atomic(using=alias):
+    with atomic_with_client_timeouts(alias):
         with open_cursor(alias) as tx:
             if timeouts_sql := tx.dialect.timeouts_sql(durable=True):
                 tx.execute(timeouts_sql)

@@ -6,13 +6,14 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 
-from django.db import InterfaceError, InternalError, OperationalError, transaction
+from django.db import InterfaceError, InternalError, OperationalError
 from django.db.models import F, QuerySet
 from django.db.models.functions import Coalesce
 
 from ...conf import current
 from ...core.retries.retry import backoff
 from ...db import transactions
+from ...db.client_timeouts import atomic_with_client_timeouts
 from ...db.reconnect import close_broken_connections
 from ...db.transactions import Tx, close_if_broken, is_transient_error, run_transaction
 from ...models import Job
@@ -122,7 +123,7 @@ def _claim_job(alias: str, job_id: int) -> Job | None:
 def _update_unless_locked(rows: QuerySet[Job], **values: object) -> bool:
     """Update a job without waiting, because a project's transaction that cancels it can stay open."""
     unlocked = rows.select_for_update(skip_locked=True, no_key=True).values("pk")
-    with transaction.atomic(using=rows.db):
+    with atomic_with_client_timeouts(rows.db):
         return bool(Job.objects.using(rows.db).filter(pk__in=unlocked).update(**values))
 
 

@@ -6,6 +6,7 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 
 from ... import conf
+from ...db.client_timeouts import atomic_with_client_timeouts
 from ...db.outbox import prune_entries
 from ...models import (
     ApiKey,
@@ -162,8 +163,11 @@ def prune_audit(run: PruneRun) -> Batches:
 def _delete_in_batches(
     run: PruneRun, counter_name: str, rows: QuerySet[Model], *, order_by: str = "pk"
 ) -> Batches:
+    # Leases wait for a locked bucket. No delivery waits for the other rows, and a receiver of Django's
+    # deletion signals may take long to archive them.
+    atomic = atomic_with_client_timeouts if rows.model is RateBucket else transaction.atomic
     while True:
-        with transaction.atomic(using=run.alias):
+        with atomic(run.alias):
             chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
             keys = list(chunk.values_list("pk", flat=True)[: run.batch])
             run.counts[counter_name] += rows.filter(pk__in=keys).delete()[0]

@@ -18,6 +18,7 @@ from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
 from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.states import EXPIRED, PENDING
+from ...db.client_timeouts import atomic_with_client_timeouts
 from ...db.keyset import build_after_filter
 from ...db.outbox import prune_entries
 from ...db.pruning_state import CHECKPOINT_LOCK, record_failure
@@ -229,7 +230,7 @@ def _finish_unless_locked(
 ) -> int:
     """Finish a batch of deliveries. An endpoint that another transaction has locked waits for a later run."""
     state = EndpointState.objects.using(run.alias).filter(pk=endpoint_id)
-    with transaction.atomic(using=run.alias):
+    with atomic_with_client_timeouts(run.alias):
         if not state.select_for_update(skip_locked=True, no_key=True).values_list("pk"):
             return 0
         return finish_pending_batch(run.alias, endpoint_id, final_state, only=only)

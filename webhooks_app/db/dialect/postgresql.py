@@ -176,9 +176,8 @@ class PostgreSQL(Dialect):
         return f"date_part('epoch', {column})"  # extract() takes a slow detour through `numeric`.
 
     def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
-        # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
         settings = get_transaction_settings(durable=durable, short_lock_timeout=short_lock_timeout)
-        return "; ".join(f"SET LOCAL {name} = '{value}'" for name, value in settings.items())
+        return format_local_settings(settings)
 
     def statement_timeout_sql(self, seconds: float) -> str:
         return f"SET LOCAL statement_timeout = {round(seconds * 1000)}"
@@ -195,6 +194,12 @@ def _unnest(types: Mapping[str, str], rows: Sequence[Row], alias: str) -> Fragme
 LOCK_TIMEOUT = "2s"
 SHORT_LOCK_TIMEOUT = "250ms"
 IDLE_TRANSACTION_TIMEOUT = "10s"
+
+
+def format_local_settings(settings: Mapping[str, str]) -> str:
+    """Return the statements that change settings until the transaction ends."""
+    # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
+    return "; ".join(f"SET LOCAL {name} = '{value}'" for name, value in settings.items())
 
 
 def get_transaction_settings(*, durable: bool, short_lock_timeout: bool) -> dict[str, str]:

@@ -16,13 +16,13 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from django.db import transaction
 from django.db.models import F
 
 from ...conf import current
 from ...core.monitoring import alerts
 from ...core.monitoring.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
 from ...db import transactions
+from ...db.client_timeouts import atomic_with_client_timeouts
 from ...models import Alert, PipelineLock
 from ...pipeline.record.outages import are_failures_excused, has_proxy_failed_since, load_period
 from ..overview import DAY
@@ -82,7 +82,8 @@ def send_alerts() -> None:
                 continue
         if any(paragraphs and not _is_about_installation(alert) for alert, _, paragraphs in due):
             cooldown = {"value": int((now + MIN_MESSAGE_INTERVAL).timestamp())}
-            PipelineLock.objects.update_or_create(name=f"alerts:{channel}:rest", defaults=cooldown)
+            with atomic_with_client_timeouts(alias):
+                PipelineLock.objects.update_or_create(name=f"alerts:{channel}:rest", defaults=cooldown)
         for alert, action, paragraphs in due:
             _release_claim(alias, alert, action, now, was_sent=bool(paragraphs))
 
@@ -152,7 +153,7 @@ def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Ale
     failed_until = datetime.fromtimestamp(next_checkpoint, UTC)
     is_excused = are_failures_excused(alias)
     detected = detect_alerts(alias, now, failed_after, failed_until, is_excused=is_excused)
-    with transaction.atomic(using=alias):
+    with atomic_with_client_timeouts(alias):
         # Only the worker that advances the checkpoint stores its results, so each failure is counted once.
         has_advanced = locks.filter(name=lock_name, value=checkpoint).update(value=next_checkpoint)
         due = _store_alerts(alias, channel, detected, now) if has_advanced else []

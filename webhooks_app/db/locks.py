@@ -21,6 +21,9 @@ INBOUND_PROGRESS = "inbound"
 # The row whose `value` is the Unix time at which a worker last finished sending alerts and owner emails.
 # Until then, it is the start of the first run.
 NOTIFICATIONS_COMPLETED = "notifications:completed"
+# This replaces the outbox's alias in the name of the fan-out lock for operational events. Do not change it:
+# workers of earlier releases use the same lock during a rolling upgrade.
+OPERATIONAL_LOCK_NAME = "own events"
 
 
 def get_fan_out_lock_name(outbox_alias: str) -> str:

@@ -15,7 +15,13 @@ from ...core.errors.topics import get_topic_fix
 from ...core.monitoring.progress import STALL_PERIOD, get_stall_start
 from ...core.text.untrusted import escape_unprintable
 from ...db import transactions
-from ...db.locks import INBOUND_PROGRESS, SWEEP_LOCK, read_lock_value
+from ...db.locks import (
+    INBOUND_PROGRESS,
+    OPERATIONAL_LOCK_NAME,
+    SWEEP_LOCK,
+    get_fan_out_lock_name,
+    read_lock_value,
+)
 from ...db.rejected_writes import find_rejection
 from ...models import (
     Endpoint,
@@ -34,6 +40,7 @@ from ..old_snapshots import add_snapshot_advice
 from ..rejections import REJECTION_FIX, find_rejections
 from .database import REJECTED_WRITES_FIX
 from .finding import Finding, Level, failed, ok, warning
+from .lock_holders import choose_fan_out_advice
 
 DELAY_WARNING_THRESHOLD = timedelta(seconds=30)
 DELAY_FAILURE_THRESHOLD = timedelta(minutes=5)
@@ -68,7 +75,7 @@ def check_outbox() -> Iterator[Finding]:
     for alias in current().OUTBOX_DATABASES:
         subject = f"outbox {alias}"
         try:
-            finding = _check_event_age(subject, alias, get_oldest_pending_time(alias))
+            finding = _check_event_age(subject, alias, get_oldest_pending_time(alias), source=alias)
         except Error as error:  # One unavailable database must not hide the state of the others.
             fix = f'Start the database, or correct DATABASES["{alias}"]. Its events are delayed but not lost.'
             finding = failed(subject, f"cannot be read ({type(error).__name__})", fix)
@@ -76,10 +83,10 @@ def check_outbox() -> Iterator[Finding]:
     alias = current().DATABASE
     operational = Event.objects.using(alias).filter(fanned_out_at=None, outbox_id=None).order_by("pk")
     if oldest := operational.values_list("recorded_at", flat=True).first():
-        yield _check_event_age("operational events", alias, oldest)
+        yield _check_event_age("operational events", alias, oldest, source=OPERATIONAL_LOCK_NAME)
 
 
-def _check_event_age(subject: str, alias: str, oldest: datetime | None) -> Finding:
+def _check_event_age(subject: str, alias: str, oldest: datetime | None, *, source: str) -> Finding:
     if oldest is None:
         return ok(subject, "no events are waiting")
     now = transactions.db_now(alias)
@@ -88,6 +95,7 @@ def _check_event_age(subject: str, alias: str, oldest: datetime | None) -> Findi
     if age <= DELAY_WARNING_THRESHOLD:
         return ok(subject, message)
     fix = f"{_format_delivery_worker_hint()} If workers are already running, search their log for errors."
+    fix = choose_fan_out_advice(fix, current().DATABASE, get_fan_out_lock_name(source))
     fix = add_snapshot_advice(fix, alias, now)
     if age > DELAY_FAILURE_THRESHOLD:
         # While workers reduce a backlog, its oldest event changes, but it remains one case.

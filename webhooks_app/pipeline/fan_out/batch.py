@@ -20,7 +20,7 @@ from django.db import InterfaceError, OperationalError, transaction
 
 from ...conf import current
 from ...db import transactions
-from ...db.locks import get_fan_out_lock_name, request_lock, try_lock
+from ...db.locks import OPERATIONAL_LOCK_NAME, get_fan_out_lock_name, request_lock, try_lock
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
 from ...tenancy import has_tenancy_backend
 from ..delays.withdrawal import apply_cancellations
@@ -68,8 +68,6 @@ from .write import (
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# Do not change this value. Workers of earlier releases use the same lock during a rolling upgrade.
-OPERATIONAL_LOCK_NAME = "own events"
 # A batch with at most this many new deliveries claims them in the same transaction, which saves a commit.
 MAX_IMMEDIATE_CLAIMS = 20
 

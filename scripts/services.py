@@ -56,6 +56,7 @@ PACKAGES = {
     "haproxy": "HAProxy",
     "squid": "Squid",
     "uwsgi-plugin-python3": "uWSGI",
+    "iproute2": "iproute2",  # It configures the hosts of `tests/network`.
 }
 UWSGI_PLUGINS = Path("/usr/lib/uwsgi/plugins")
 
@@ -75,6 +76,7 @@ def missing() -> list[str]:
         "haproxy": find_daemon("haproxy"),
         "squid": find_daemon("squid"),
         "uwsgi-plugin-python3": next(UWSGI_PLUGINS.glob("python3*_plugin.so"), None),
+        "iproute2": find_daemon("ip"),
     }
     return [package for package, program in programs.items() if program is None]
 

@@ -174,6 +174,7 @@ POSTGRESQL_PATHS = (
     "tests/**/test_*plans.py",
     "tests/actions/test_outbox_search.py",
     "tests/actions/test_prune.py",
+    "tests/db/test_client_timeouts.py",
     "tests/db/test_database_settings.py",
     "tests/db/test_sql_parameters.py",
     "tests/db/test_transactions.py",
@@ -181,6 +182,7 @@ POSTGRESQL_PATHS = (
     "tests/migrations/test_autovacuum.py",
     "tests/migrations/test_locks.py",
     "tests/ops/test_doctor.py",
+    "tests/ops/test_lock_holders.py",
     "tests/ops/test_old_snapshots.py",
     "tests/ops/test_snapshot_holders.py",
     "tests/pipeline/emitting/test_outbox_storage.py",
@@ -228,6 +230,7 @@ FOLDERS = {
     ),
     "projects": ("connect", "ecosystem", "hosts", "mysql", "structure"),
     "upgrades": ("compat", "migrations"),
+    "network": ("network",),
 }
 
 

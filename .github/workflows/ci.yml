@@ -53,6 +53,7 @@ jobs:
           - interfaces
           - projects
           - upgrades
+          - network
           - browser
           - chaos
           - sqlite
@@ -62,7 +63,8 @@ jobs:
           - postgresql
     container:
       image: python:3.11-bookworm
-      options: --init --shm-size 1g
+      # The part `network` creates network namespaces, with their own devices and kernel parameters.
+      options: --init --shm-size 1g ${{ matrix.part == 'network' && '--privileged' || '' }}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -1,11 +1,8 @@
 """Run a cell with a real worker that has the default limits."""
 
-import os
 import re
-import signal
-import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +12,7 @@ from django.utils import timezone
 from scripts.servers.processes import wait_until
 from tests.e2e.run_command import run_command
 from tests.e2e.settings import ALIAS
+from tests.support.cpu_quota import quarter_of_a_core
 from webhooks_app import emit_many
 from webhooks_app.models import EndpointState
 
@@ -65,7 +63,7 @@ def run_cell(cell, stage, receiver, *, drains):
     started = time.monotonic()
     held = []
     idle_periods = 0
-    with _limit_cpu(pids, cell.cpu):
+    with quarter_of_a_core(pids) if cell.cpu == "quarter" else nullcontext():
         if cell.receiver == "hanging":
             _wait_for_last_request(stage, receiver)
             held = _find_held_sizes(receiver)
@@ -162,28 +160,6 @@ def _find_held_sizes(receiver):
     }
     wait_until(lambda: all(map(receiver.arrivals.get, sizes)), seconds=2 * PERIOD_SECONDS, every=0.1)
     return [size for event_id, size in sizes.items() if event_id not in receiver.arrivals]
-
-
-@contextmanager
-def _limit_cpu(pids, cpu):
-    """Imitate a container's quota of a quarter of a core: stop the processes for 75 ms of every 100."""
-    has_ended = threading.Event()
-
-    def throttle():
-        while cpu == "quarter" and not has_ended.is_set():
-            for number, seconds in ((signal.SIGSTOP, 0.075), (signal.SIGCONT, 0.025)):
-                for pid in pids:
-                    with suppress(ProcessLookupError):
-                        os.kill(pid, number)
-                time.sleep(seconds)
-
-    thread = threading.Thread(target=throttle)
-    thread.start()
-    try:
-        yield
-    finally:
-        has_ended.set()
-        thread.join()
 
 
 def _read_peak_mib(pid):

@@ -21,6 +21,7 @@ OTHER_FOLDERS = {
     "large_events",
     "manual",
     "mysql",
+    "network",
     "project",
     "real_servers",
     "outages",

@@ -13,6 +13,7 @@ from tests.support.forking import run_in_child
 from tests.support.net.names import AAAA, CODES, SILENT, A, NameServer, Records, name_server
 from tests.support.net.sending import HOST, request_to
 from tests.support.net.servers import OK, answers_once
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import guard
 from webhooks_app.net.guard import ResolutionError
 
@@ -183,3 +184,56 @@ def test_host_without_ipv4_addresses_waits_for_ipv6(dns):
         guard.resolve(HOST, timeout=0.6)
     dns.records[HOST, AAAA] = Records(("::1",))
     assert look_up() == ("::1",)
+
+
+def fail_with(dns: NameServer, records: Records) -> None:
+    dns.records[HOST, A] = dns.records[HOST, AAAA] = records
+
+
+@pytest.mark.parametrize("failure", ["broken", "refused"])
+def test_address_is_used_until_its_ttl_ends_while_the_server_fails(dns, pass_a_minute, failure):
+    dns.records[HOST, A] = Records(("127.0.0.1",), ttl=170)
+    dns.records[HOST, AAAA] = Records(("::1",), ttl=110)
+    look_up()
+    fail_with(dns, Records(code=CODES[failure]))
+    pass_a_minute()
+    assert set(look_up()) == {"127.0.0.1", "::1"}
+    pass_a_minute()
+    assert look_up() == ("127.0.0.1",)
+    pass_a_minute()
+    assert look_up() in {"temporary", "failed"}
+
+
+def test_removed_name_is_not_used_while_the_server_fails(dns, pass_a_minute):
+    look_up()
+    for failure, expected in (("unknown", "not_found"), ("broken", "temporary")):
+        fail_with(dns, Records(code=CODES[failure]))
+        pass_a_minute()
+        assert look_up() == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", [SILENT, Records(code=CODES["broken"])], ids=["silent", "broken"])
+@pytest.mark.parametrize(("address", "error"), [("127.0.0.1", ""), ("127.0.0.2", "ssrf_blocked")])
+def test_known_address_is_validated_and_used(
+    dns, pass_a_minute, serve, transport_to, failure, address, error
+):
+    dns.records[HOST, A] = Records((address,))
+    look_up()
+    fail_with(dns, failure)
+    pass_a_minute()
+    server = serve(answers_once(OK), host=address)
+    rules = Rules(schemes=("http",), ports=(server.port,), allow_networks=("127.0.0.1/32",))
+    transport = transport_to(server, rules=rules, dns_timeout=3.0)
+    assert [transport.post(request_to(server)).error for _ in range(2)] == [error, error]
+
+
+@pytest.mark.slow
+def test_changed_record_takes_effect_with_a_slow_server(dns, pass_a_minute):
+    look_up()
+    dns.records[HOST, A] = SECOND
+    dns.on_query = lambda: time.sleep(0.8)
+    pass_a_minute()
+    assert wait_until(lambda: look_up() == SECOND.addresses, seconds=TIMEOUT_SECONDS)
+    pass_a_minute()
+    assert look_up() == SECOND.addresses

@@ -80,8 +80,8 @@ def test_number_of_addresses_is_limited():
 
     class Channel:
         def getaddrinfo(self, *_, callback, **__):
-            nodes = [SimpleNamespace(addr=(b"192.0.2.1", 0)) for _ in range(4_000)]
-            callback(SimpleNamespace(nodes=nodes), None)
+            nodes = [SimpleNamespace(addr=(b"192.0.2.1", 0), ttl=300) for _ in range(4_000)]
+            callback(SimpleNamespace(nodes=nodes, cnames=[]), None)
 
     lookups = guard.Resolver()
     lookups._channel = Channel()

@@ -28,7 +28,7 @@ from ..runtime.cpu_time import CpuTimer
 from ..runtime.process import protect_from_forks
 from . import guard, tls, watchdog
 from .curl_options import CA_CACHE_SECONDS, get_bundle_version, set_fixed_options
-from .expiry import Deadlines, Ipv6Deadlines
+from .expiry import Deadlines, SlowLookups
 from .guard import LookupResult, ResolutionError
 from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_interruption
 from .proxy import get_proxy, order_addresses
@@ -93,7 +93,7 @@ class Loop:
         # block ends.
         self._tls_blocked_until: dict[str, float] = {}
         self._deadlines = Deadlines()
-        self._ipv6_deadlines = Ipv6Deadlines()
+        self._slow_lookups = SlowLookups()
         # The loop listens only while it waits in `run()`. The offset is the clock after the last wait.
         self._clock = InterruptionClock()
         self._clock.expect(0.0)
@@ -172,12 +172,12 @@ class Loop:
         if self.open:
             seconds = min(seconds, MAX_UNOBSERVED_SECONDS)
         until = min(
-            now + seconds, self._timer_at or inf, self._deadlines.earliest(), self._ipv6_deadlines.earliest()
+            now + seconds, self._timer_at or inf, self._deadlines.earliest(), self._slow_lookups.earliest()
         )
         if events := self._wait_for_events(0.0 if self._calls else max(0.0, until - now)):
             with CpuTimer(partial(clock_gettime, pthread_getcpuclockid(threading.get_ident()))) as timer:
                 self._handle_events(events, timer)
-        self._ipv6_deadlines.expire(monotonic())
+        self._slow_lookups.expire(monotonic())
         has_worked = bool(events or self._calls)
         while self._calls:
             self._calls.popleft()()
@@ -287,7 +287,7 @@ class Loop:
             self._fail(transfer, error)
         else:
             lookup.add_done_callback(on_resolved)
-            self._ipv6_deadlines.add(lookup)
+            self._slow_lookups.add(transfer.target.host, lookup)
 
     def _handle_dns_result(self, transfer: Transfer, serial: int, lookup: Future[LookupResult]) -> None:
         if transfer.serial != serial or transfer.is_added:

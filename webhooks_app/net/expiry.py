@@ -7,7 +7,7 @@ from heapq import heappop, heappush
 from math import inf
 from time import monotonic
 
-from .guard import IPV6_WAIT_SECONDS, LookupResult, stop_waiting_for_ipv6
+from .guard import SLOW_LOOKUP_SECONDS, LookupResult, use_known_addresses
 from .transfer import Transfer
 
 
@@ -37,20 +37,20 @@ class Deadlines:
             yield transfer
 
 
-class Ipv6Deadlines:
-    """The times at which open DNS lookups stop waiting for IPv6 addresses."""
+class SlowLookups:
+    """The times at which open DNS lookups fall back to their hosts' known addresses."""
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[float, Future[LookupResult]]] = deque()
+        self._queue: deque[tuple[float, str, Future[LookupResult]]] = deque()
 
-    def add(self, lookup: Future[LookupResult]) -> None:
+    def add(self, host: str, lookup: Future[LookupResult]) -> None:
         """Add a lookup that has just been started or joined."""
-        self._queue.append((monotonic() + IPV6_WAIT_SECONDS, lookup))
+        self._queue.append((monotonic() + SLOW_LOOKUP_SECONDS, host, lookup))
 
     def earliest(self) -> float:
         """Return the next deadline, or infinity if there is none."""
         while self._queue:
-            deadline, lookup = self._queue[0]
+            deadline, _, lookup = self._queue[0]
             if not lookup.done():
                 return deadline
             self._queue.popleft()
@@ -59,5 +59,5 @@ class Ipv6Deadlines:
     def expire(self, now: float) -> None:
         """Stop the waits whose deadlines are not later than `now`."""
         while self.earliest() <= now:
-            _, lookup = self._queue.popleft()
-            stop_waiting_for_ipv6(lookup)
+            _, host, _ = self._queue.popleft()
+            use_known_addresses(host)

@@ -10,7 +10,7 @@ its URL lists. Only a broker URL can list more than one host.
 import errno
 import socket
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -27,7 +27,7 @@ from ..core.addresses.ssrf import (
     is_allowlisted,
     parse_url,
 )
-from ..runtime.cache import Lookup, SharedLookups
+from ..runtime.cache import ExpiringCache, Lookup, SharedLookups
 from ..runtime.process import PerProcess
 from .local_faults import report_local_fault
 from .request import NetOptions, StaticHosts
@@ -83,7 +83,7 @@ def resolve_and_validate(host: str, options: NetOptions, *, timeout: float) -> l
 def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
     """Start a DNS lookup. Pass its result to `validate_lookup()`. Raises OutOfResources.
 
-    Call `stop_waiting_for_ipv6()` if the lookup has not finished after IPV6_WAIT_SECONDS.
+    Call `use_known_addresses()` if the lookup has not finished after SLOW_LOOKUP_SECONDS.
     """
     addresses = get_static_addresses(host, options.static_hosts)
     if addresses is None:
@@ -93,9 +93,9 @@ def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
     return finished_lookup
 
 
-def stop_waiting_for_ipv6(lookup: "Future[LookupResult]") -> None:
-    """Finish a slow lookup with the host's IPv4 addresses, if they are known."""
-    _resolver.get().stop_waiting_for_ipv6(lookup)
+def use_known_addresses(host: str) -> None:
+    """Finish a host's slow lookup with the addresses of an earlier one, unless their TTLs have ended."""
+    _resolver.get().use_known_addresses(host)
 
 
 def validate_lookup(host: str, lookup_result: "LookupResult", options: NetOptions) -> list[str]:
@@ -186,9 +186,13 @@ INITIAL_DNS_TIMEOUT_SECONDS = 0.25
 MAX_DNS_TRIES = 5
 # No response is cached for longer, whatever its lifetime.
 MAX_CACHE_SECONDS = 30.0
-# How long to wait for IPv6 addresses if the IPv4 addresses are known. This allows for one lost packet.
-IPV6_WAIT_SECONDS = 0.5
-MAX_IPV4_SHARE_SECONDS = 10.0
+# While the server fails, a host's last addresses are used until their TTLs end, but for no longer than this.
+MAX_KNOWN_SECONDS = 86_400
+MAX_KNOWN_HOSTS = 65_536
+# How long to wait for a response if the addresses are known. This allows for one lost packet.
+SLOW_LOOKUP_SECONDS = 0.5
+# After that, the other callers get the known addresses without a wait, until the query ends or for this long.
+MAX_KNOWN_SHARE_SECONDS = 10.0
 # A query that has not finished after this time is no longer shared.
 ABANDON_SECONDS = 60.0
 MAX_SHARED_QUERIES = 65_536
@@ -230,17 +234,15 @@ class Resolver:
         self._switch_at = monotonic() + MAX_CACHE_SECONDS
         self._empty_channels: list[pycares.Channel] = []
         self._used_channels: list[pycares.Channel] = []
-        # The hosts whose IPv4 addresses can be in the current channel's cache.
-        self._ipv4_hosts: set[str] = set()
-        # For each open lookup of such a host, a function that requests only those addresses.
-        self._ipv4_fallbacks: dict[Future[LookupResult], Callable[[], None]] = {}
+        # The addresses of each host's last response, with the times at which their TTLs end.
+        self._known: ExpiringCache[str, dict[str, float]] = ExpiringCache(max_entries=MAX_KNOWN_HOSTS)
 
     def wait_for(self, host: str, timeout: float) -> tuple[str, ...]:
         """Return a host's addresses. Raises ResolutionError, or OutOfResources if no query can be sent."""
         lookup = self.start_lookup(host)
-        if timeout > IPV6_WAIT_SECONDS and lookup.wait(IPV6_WAIT_SECONDS) is None:
-            self.stop_waiting_for_ipv6(lookup)
-            timeout -= IPV6_WAIT_SECONDS
+        if timeout > SLOW_LOOKUP_SECONDS and lookup.wait(SLOW_LOOKUP_SECONDS) is None:
+            self.use_known_addresses(host)
+            timeout -= SLOW_LOOKUP_SECONDS
         lookup_result = lookup.wait(timeout) or LookupResult(failure="dns_timeout")
         if lookup_result.failure:
             _open_socket().close()  # Raise OutOfResources if the cause is a lack of file descriptors.
@@ -256,27 +258,32 @@ class Resolver:
                 return lookup
             # The trailing dot makes the name absolute, so that search domains cannot turn it into an internal
             # name.
-            query = partial(channel.getaddrinfo, f"{host}.", None, type=socket.SOCK_STREAM)
-            if host in self._ipv4_hosts:
-                self._ipv4_fallbacks[lookup] = partial(
-                    query, family=socket.AF_INET, callback=partial(_finish_with_ipv4, lookup)
-                )
+            name = f"{host}."
+            callback = partial(self._finish_lookup, host, lookup)
             try:
-                query(callback=partial(self._finish_lookup, host, lookup))
+                channel.getaddrinfo(name, None, type=socket.SOCK_STREAM, callback=callback)
             except Exception:
                 self._finish_lookup(host, lookup, None, None)
                 raise
             return lookup
 
-    def stop_waiting_for_ipv6(self, lookup: "Future[LookupResult]") -> None:
-        """Finish a slow lookup with the host's IPv4 addresses, if they are known.
+    def use_known_addresses(self, host: str) -> None:
+        """Finish a host's slow lookup with its known addresses. The late response still replaces them.
 
-        Some DNS servers ignore AAAA queries (RFC 4074). c-ares stops repeating such a query when the response
-        to the A query arrives, but not if that response is in its cache.
+        The server may be down, or may ignore AAAA queries (RFC 4074). c-ares stops repeating such a query
+        when the response to the A query arrives, but not if that response is in its cache.
         """
-        with self._lock:
-            if request_ipv4 := self._ipv4_fallbacks.pop(lookup, None):
-                request_ipv4()
+        lookup = self._lookups.find(host)
+        known = self._get_known_addresses(host)
+        if known and lookup is not None and not lookup.done():
+            seconds = min(MAX_KNOWN_SHARE_SECONDS, min(known.values()) - monotonic())
+            with suppress(InvalidStateError):  # The response has just arrived.
+                lookup.finish(LookupResult(tuple(known)), cache_seconds=seconds)
+
+    def _get_known_addresses(self, host: str) -> dict[str, float]:
+        """Return the addresses whose TTLs have not ended, with the times at which they end."""
+        now = monotonic()
+        return {address: end for address, end in (self._known.get(host) or {}).items() if end > now}
 
     def _finish_lookup(
         self,
@@ -285,13 +292,23 @@ class Resolver:
         result: "pycares.AddrInfoResult | None",
         error: int | None,
     ) -> None:
-        self._ipv4_fallbacks.pop(lookup, None)
         lookup_result = _parse_result(result, error)
-        if any(":" not in address for address in lookup_result.addresses):
-            self._ipv4_hosts.add(host)
-        # If the lookup has finished with IPv4 addresses, this only stops it from being shared.
+        if result is not None:
+            self._remember_addresses(host, result)
+        elif lookup_result.failure == "not_found":
+            self._known.delete(host)
+        elif known := self._get_known_addresses(host):
+            lookup_result = LookupResult(tuple(known))
+        # If the lookup has finished with the known addresses, this only stops it from being shared.
         with suppress(InvalidStateError):
             lookup.finish(lookup_result)
+
+    def _remember_addresses(self, host: str, result: "pycares.AddrInfoResult") -> None:
+        # An address is valid only for as long as the aliases that lead to it.
+        max_ttl = min([MAX_KNOWN_SECONDS, *(alias.ttl for alias in result.cnames)])
+        now = monotonic()
+        ends = {node.addr[0].decode(): now + min(node.ttl, max_ttl) for node in result.nodes[:MAX_ADDRESSES]}
+        self._known.set(host, ends, max(ends.values(), default=now) - now)
 
     def _get_channel(self) -> "pycares.Channel":
         import pycares
@@ -312,7 +329,6 @@ class Resolver:
             self._used_channels.append(self._channel)
         self._channel = channel
         self._switch_at = monotonic() + MAX_CACHE_SECONDS
-        self._ipv4_hosts.clear()
         self._clear_used_channels()
         return channel
 
@@ -326,16 +342,6 @@ class Resolver:
                     channel.reinit()
                     self._used_channels.remove(channel)
                     self._empty_channels.append(channel)
-
-
-def _finish_with_ipv4(
-    lookup: Lookup[LookupResult], result: "pycares.AddrInfoResult | None", error: int | None
-) -> None:
-    """Finish a lookup, and share its addresses until the query for both families ends."""
-    if result is not None and result.nodes:
-        seconds = min(MAX_IPV4_SHARE_SECONDS, *(node.ttl for node in result.nodes))
-        with suppress(InvalidStateError):  # The query for both families has ended first.
-            lookup.finish(_parse_result(result, error), cache_seconds=seconds)
 
 
 def _parse_result(result: "pycares.AddrInfoResult | None", error: int | None) -> LookupResult:

@@ -47,7 +47,10 @@ _EPOLL_MASKS: Final = {
     pycurl.POLL_OUT: select.EPOLLOUT,
     pycurl.POLL_INOUT: select.EPOLLIN | select.EPOLLOUT,
 }
-_MAX_HTTP1_HOSTS: Final = 4_096
+_MAX_REMEMBERED_HOSTS: Final = 4_096
+# A request waits this long to share another request's handshake, or for half of a shorter timeout. It then
+# opens its own connection, because that handshake may hang, or the host may no longer support HTTP/2.
+MAX_HANDSHAKE_WAIT_SECONDS = 2.0
 # The maximum number of epoll events on a socket during one response or handshake. Every event costs CPU time,
 # even if it carries little data.
 MAX_SOCKET_EVENTS: Final = 1_024
@@ -62,6 +65,12 @@ SocketOrigin: TypeAlias = tuple[Transfer, int, HostState]
 # itself. A host's connection count can then be too high. The only effect is that the DNS lookup is delayed
 # until libcurl asks for a new socket.
 USE_CLOSE_CALLBACK = tuple(map(int, re.findall(r"\d+", pycurl.version.split()[0]))) >= (7, 49, 1)
+
+
+def _remember_host(hosts: dict[tuple[str, int], None], origin: tuple[str, int]) -> None:
+    hosts[origin] = None
+    if len(hosts) > _MAX_REMEMBERED_HOSTS:
+        del hosts[next(iter(hosts))]
 
 
 class Loop:
@@ -84,6 +93,9 @@ class Loop:
         # The hosts and ports whose HTTP/2 responses libcurl rejects, oldest first. They are sent HTTP/1.1,
         # so that their headers can be read. Unlike a `HostState`, an entry outlasts the host's connections.
         self._http1_hosts: dict[tuple[str, int], None] = {}
+        # Likewise, those whose last response used HTTP/2. Only their requests share a handshake. For another
+        # host, libcurl would make one handshake at a time.
+        self._http2_hosts: dict[tuple[str, int], None] = {}
         self._socket_origins: dict[int, SocketOrigin] = {}
         self._local_ports: dict[int, int] = {}  # By socket. `_find_socket()` adds the entries.
         # The number of events on each socket during its current request.
@@ -93,6 +105,7 @@ class Loop:
         # block ends.
         self._tls_blocked_until: dict[str, float] = {}
         self._deadlines = Deadlines()
+        self._handshake_waits = Deadlines()
         self._slow_lookups = SlowLookups()
         # The loop listens only while it waits in `run()`. The offset is the clock after the last wait.
         self._clock = InterruptionClock()
@@ -172,7 +185,11 @@ class Loop:
         if self.open:
             seconds = min(seconds, MAX_UNOBSERVED_SECONDS)
         until = min(
-            now + seconds, self._timer_at or inf, self._deadlines.earliest(), self._slow_lookups.earliest()
+            now + seconds,
+            self._timer_at or inf,
+            self._deadlines.earliest(),
+            self._handshake_waits.earliest(),
+            self._slow_lookups.earliest(),
         )
         if events := self._wait_for_events(0.0 if self._calls else max(0.0, until - now)):
             with CpuTimer(partial(clock_gettime, pthread_getcpuclockid(threading.get_ident()))) as timer:
@@ -189,6 +206,7 @@ class Loop:
         # `now` precedes the wait, so everything that arrived before these deadlines has been read. For the
         # same reason, libcurl is not given the total timeout: it checks that before it reads.
         self._expire_transfers(now)
+        self._end_handshake_waits(now)
         while self._headers_received:
             transfer = self._headers_received.pop()
             if transfer.headers_complete and transfer.is_added:
@@ -307,6 +325,7 @@ class Loop:
     def _send(self, transfer: Transfer) -> None:
         """Pass a request to libcurl, which reuses a connection or connects to the validated addresses."""
         host = self._get_host(transfer)
+        transfer.may_share_handshake &= (transfer.target.host, transfer.target.port) in self._http2_hosts
         try:
             transfer.configure_handle()
         except (pycurl.error, ValueError):  # An invalid request must not stop the loop.
@@ -318,6 +337,18 @@ class Loop:
         self._active_transfers.add(transfer)
         transfer.is_added = True
         self._multi.add_handle(transfer.handle)
+        if transfer.may_share_handshake:
+            timeout = min(transfer.request.connect_timeout, transfer.request.total_timeout)
+            self._handshake_waits.add(transfer, monotonic() + min(MAX_HANDSHAKE_WAIT_SECONDS, timeout / 2))
+
+    def _end_handshake_waits(self, now: float) -> None:
+        """Restart the requests that still wait for another request's connection."""
+        for transfer in self._handshake_waits.pop_due(now):
+            if transfer.is_added and transfer.may_share_handshake and not transfer.was_sent:
+                self._http2_hosts.pop((transfer.target.host, transfer.target.port), None)
+                transfer.may_share_handshake = False
+                transfer.needs_connection = True
+                self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
 
     def _fail(self, transfer: Transfer, failure: Failure | OutOfResources) -> None:
         """Fail an unsent request during the next `run()`."""
@@ -456,9 +487,13 @@ class Loop:
     def _update_protocol(self, transfer: Transfer, code: int) -> None:
         """Note what a finished request shows about its host's support for HTTP/2."""
         host = transfer.host
+        origin = transfer.target.host, transfer.target.port
         if transfer.status:
             # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
             host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
+            self._http2_hosts.pop(origin, None)
+            if host.is_multiplexed:
+                _remember_host(self._http2_hosts, origin)
         if transfer.is_downgraded and transfer.status:
             host.needs_http1 = True
         if not host.is_multiplexed:
@@ -466,9 +501,7 @@ class Loop:
         # An HTTP/2 socket stays in use, so each response resets its event count, however it ends.
         self._event_counts.pop(transfer.handle.getinfo(pycurl.ACTIVESOCKET), None)
         if transfer.has_invalid_headers(code):
-            self._http1_hosts[transfer.target.host, transfer.target.port] = None
-            if len(self._http1_hosts) > _MAX_HTTP1_HOSTS:
-                del self._http1_hosts[next(iter(self._http1_hosts))]
+            _remember_host(self._http1_hosts, origin)
 
     def _remove_handle(self, transfer: Transfer) -> None:
         self._multi.remove_handle(transfer.handle)
@@ -489,6 +522,7 @@ class Loop:
             self._untrack_socket(fd)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
             host.connections += 1
+            transfer.may_share_handshake = False
             self._socket_origins[fd] = transfer, transfer.serial, host
         return fd
 

@@ -107,6 +107,7 @@ class Transfer:
             connection was expected to be reused.
         needs_connection: libcurl was denied a connection, either because no address has been validated or
             because it was about to repeat the request.
+        may_share_handshake: The request may wait for a connection that another request is opening.
         generation: The host's generation when the request was passed to libcurl.
         on_headers: Called when the response headers are complete.
         applied_settings: The option values that are already set on the handle.
@@ -142,6 +143,7 @@ class Transfer:
         "is_retry",
         "is_truncated",
         "max_body_bytes",
+        "may_share_handshake",
         "needs_connection",
         "on_headers",
         "on_result",
@@ -167,7 +169,7 @@ class Transfer:
         self.target: Target
         self.host: HostState
         self.header_lines: list[str] = []
-        self.applied_settings: tuple[str, str, float, bool, int, int] | None = None
+        self.applied_settings: tuple[str, str, float, bool, int, int, bool] | None = None
         self.generation = 0
 
     def begin(self, request: Request, on_result: ResultCallback, options: NetOptions) -> None:
@@ -182,6 +184,8 @@ class Transfer:
         self.was_delayed = False
         self.is_retry = False
         self.is_downgraded = False
+        # libcurl would also wait for a connection with other certificates, which it cannot share.
+        self.may_share_handshake = request.certificates is None
         self.addresses: tuple[str, ...] = ()
         self.tunnel_address = ""
         self.reset_for_retry()
@@ -234,6 +238,7 @@ class Transfer:
             self.is_retry,
             version,
             self.generation,
+            self.may_share_handshake,
         )
         if self.applied_settings != settings:
             self.applied_settings = settings
@@ -241,6 +246,7 @@ class Transfer:
             setopt(pycurl.CUSTOMREQUEST, request.method)
             setopt(pycurl.FRESH_CONNECT, int(self.is_retry))
             setopt(pycurl.HTTP_VERSION, version)
+            setopt(pycurl.PIPEWAIT, int(self.may_share_handshake and not uses_http1))
             # libcurl has no call that retires a connection, but reuses one only if its TLS options are the
             # same. OpenSSL ignores the additional separators.
             setopt(pycurl.SSL_CIPHER_LIST, tls.CIPHERS + ":" * (self.generation % _GENERATIONS))

@@ -1,0 +1,81 @@
+"""A burst to a known HTTP/2 host shares a handshake, but does not depend on it."""
+
+import itertools
+import threading
+from contextlib import closing
+
+import pytest
+
+from tests.support.net.http2 import speaks_http2
+from tests.support.net.sending import HOST, LOOPBACK, request_to
+from tests.support.net.servers import OK, answers_once
+from webhooks_app.core.addresses.ssrf import Rules
+from webhooks_app.net import curl
+from webhooks_app.net.request import NetOptions
+
+BURST = 20
+
+
+@pytest.fixture
+def server(serve, authority):
+    context = authority.context(HOST)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+
+    def respond(h2, stream_id, request):
+        h2.send_headers(stream_id, [(":status", "200")], end_stream=True)
+
+    return serve(speaks_http2(respond), context=context)
+
+
+@pytest.fixture
+def send_burst(server, authority, monkeypatch):
+    """Return a function that sends a burst without open connections, after a first response over HTTP/2."""
+    monkeypatch.setattr(curl, "CA_CACHE_SECONDS", 0)  # An idle loop closes its connections.
+    rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
+
+    def send(count=BURST, **options):
+        results = []
+        for _ in range(count):
+            loop.start(request_to(server, **options), results.append)
+        while loop.open:
+            loop.run(1.0)
+        return sum(result.ok for result in results)
+
+    with closing(curl.Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
+        assert send(1) == 1
+        server.connections = 0
+        server.requests.clear()
+        yield send
+
+
+def test_burst_needs_one_connection(server, send_burst):
+    assert (send_burst(), len(server.requests), server.connections) == (BURST, BURST, 1)
+
+
+@pytest.mark.long
+def test_hanging_handshake_fails_only_its_own_request(server, send_burst):
+    numbers = itertools.count()
+
+    def hang_once(*_):
+        if next(numbers) == 0:
+            server.stopping.wait()
+
+    server.context.sni_callback = hang_once
+    assert (send_burst(connect_timeout=4), len(server.requests)) == (BURST - 1, BURST - 1)
+
+
+@pytest.mark.long
+def test_host_that_returns_to_http1_gets_concurrent_handshakes(server, send_burst, monkeypatch):
+    numbers = itertools.count()
+    all_others = threading.Barrier(BURST - 1)
+
+    def wait_for_the_others(*_):
+        if next(numbers) > 0:
+            all_others.wait(20)
+
+    server.context.set_alpn_protocols(["http/1.1"])
+    server.context.sni_callback = wait_for_the_others
+    server.behaviour = answers_once(OK)
+    assert (send_burst(), len(server.requests)) == (BURST, BURST)
+    monkeypatch.setattr(curl, "MAX_HANDSHAKE_WAIT_SECONDS", 60)
+    assert send_burst(BURST - 1, connect_timeout=60, total_timeout=60) == BURST - 1

@@ -73,3 +73,11 @@ def test_time_zone_that_django_sets_does_not_keep_the_session(pooled):
     pooled.settings_dict["TIME_ZONE"] = "Europe/Berlin"
     pooled.ensure_connection()
     assert not is_kept_while_waiting(pooled)
+
+
+def test_session_is_kept_if_the_server_does_not_reveal_its_state(pooled):
+    execute(pooled, "REVOKE SELECT ON pg_cursors FROM PUBLIC; SET ROLE pg_signal_backend")
+    try:
+        assert is_kept_while_waiting(pooled)
+    finally:
+        execute(pooled, "RESET ROLE; GRANT SELECT ON pg_cursors TO PUBLIC")

@@ -20,7 +20,8 @@ from uuid import UUID
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .drivers import is_direct, is_psycopg3
+from .drivers import is_psycopg3
+from .optional_queries import is_direct
 
 # The key in a connection's settings that enables prepared statements. Prepared statements require a direct
 # connection to PostgreSQL, without a transaction pooler.

@@ -10,14 +10,6 @@ def is_psycopg3(connection: Any) -> bool:
     return bool(connection.Database.__name__ == "psycopg")
 
 
-def is_direct(connection: Any) -> bool:
-    """Return whether a psycopg 3 connection bypasses poolers, which report their own process IDs."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_backend_pid()")
-        (server_pid,) = cursor.fetchone()
-        return bool(server_pid == connection.connection.info.backend_pid)
-
-
 def sqlstate(error: BaseException) -> str | None:
     """Return the SQLSTATE code behind one of Django's database errors.
 

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from django.db import OperationalError
 
-from .drivers import execute_directly, is_direct, is_psycopg3
+from .drivers import execute_directly, is_psycopg3
+from .optional_queries import is_direct
 from .options import override_options
 
 # How long a probe waits for its own notification.

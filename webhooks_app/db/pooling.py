@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from django.db import connections
 
+from .optional_queries import fetch_optional_value
+
 _is_waiting: ContextVar[bool] = ContextVar("webhooks_is_waiting", default=False)
 
 # The excluded parameters are those that Django and PgBouncer set on every connection, and those that
@@ -57,6 +59,8 @@ def _is_in_use(connection: Any) -> bool:
         return True
     if connection.vendor != "postgresql":
         return False
-    with connection.cursor() as cursor:
-        cursor.execute(_HAS_SESSION_STATE_SQL, [connection.settings_dict["OPTIONS"].get("assume_role")])
-        return bool(cursor.fetchone()[0])
+    role = connection.settings_dict["OPTIONS"].get("assume_role")
+    has_state = fetch_optional_value(
+        connection, _HAS_SESSION_STATE_SQL, [role], purpose="return pooled connections early"
+    )
+    return has_state is not False

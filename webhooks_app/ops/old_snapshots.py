@@ -9,6 +9,7 @@ from django.db import connections
 from ..conf import current
 from ..core.monitoring.old_snapshots import HolderKind, OldestSnapshot, can_delay_events, describe_snapshot
 from ..db import transactions
+from ..db.optional_queries import is_rejection, log_rejection
 
 logger = logging.getLogger("webhooks_app.alerts")
 
@@ -53,8 +54,10 @@ def find_oldest_snapshot(alias: str) -> OldestSnapshot | None:
             tx.execute(_OLDEST_SNAPSHOT_SQL)
             row = tx.fetchone()
     except Exception as error:  # The lookup only adds a detail, so it must not prevent a report.
-        # Some providers revoke access to these views. A warning would then be logged for every scrape.
-        logger.info("Could not look for old snapshots in database %s (%s).", alias, type(error).__name__)
+        if is_rejection(error):
+            log_rejection(alias, "find old snapshots", error)
+        else:
+            logger.info("Could not look for old snapshots in database %s (%s).", alias, type(error).__name__)
         return None
     if row is None:
         return OldestSnapshot()

@@ -15,7 +15,8 @@ from django.db.backends.signals import connection_created
 
 from ..db.batching import PREPARE_STATEMENTS
 from ..db.deadlines import supervise_connection, supervise_connections
-from ..db.drivers import is_direct, is_psycopg3
+from ..db.drivers import is_psycopg3
+from ..db.optional_queries import is_direct
 
 try:
     import resource

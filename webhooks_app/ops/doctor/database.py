@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from ...conf import current
 from ...db import transactions
+from ...db.optional_queries import fetch_optional_value
 from ...db.rejected_writes import READ_ONLY, find_rejection, is_read_only
 from .finding import Finding, failed, ok, warning
 from .mysql import inspect_mysql
@@ -63,8 +64,11 @@ def _report_unsupported(subject: str, connection: Any) -> Iterator[Finding]:
 
 def _inspect_postgresql(subject: str, connection: Any) -> Iterator[Finding]:
     with connection.cursor() as cursor:
-        cursor.execute("SELECT current_setting('transaction_isolation'), pg_is_in_recovery()")
-        isolation, is_replica = cursor.fetchone()
+        cursor.execute("SELECT current_setting('transaction_isolation')")
+        (isolation,) = cursor.fetchone()
+    is_replica = bool(
+        fetch_optional_value(connection, "SELECT pg_is_in_recovery()", purpose="detect a replica")
+    )
     yield from check_postgresql(subject, divmod(connection.pg_version, 10_000), isolation, replica=is_replica)
     if not is_replica and is_read_only(connection.alias):
         fix = f"{REJECTED_WRITES_FIX} Check default_transaction_read_only for the database and the role."

@@ -18,12 +18,13 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from django.db import connections
+from django.db import DatabaseError, connections
 
 from ...conf import current
 from ...core.passes import get_check_pause
 from ...db import transactions
 from ...db.dialect import Fragment, get_dialect
+from ...db.optional_queries import is_rejection, log_rejection
 from ...db.transactions import Tx, fetch_rows
 
 # A complete read is slow if it takes the server this long, which it does with a few thousand dead rows.
@@ -107,6 +108,8 @@ class Bookmarks:
         # The databases whose last complete read was quick. Only work creates dead rows, so an idle worker
         # does not read them again.
         self._quick_aliases: set[str] = set()
+        # The databases that do not allow the functions of a complete read.
+        self._unsupported_aliases: set[str] = set()
 
     def record_work(self) -> None:
         """Note that a pass has found events or due endpoints."""
@@ -125,7 +128,8 @@ class Bookmarks:
         connection = connections[alias]
         self.get(alias)  # A new connection makes a read due.
         is_due = alias not in self._quick_aliases and time.monotonic() >= self._next_read_at.get(alias, 0)
-        if not (is_due and get_dialect(connection).keeps_dead_rows):
+        is_supported = get_dialect(connection).keeps_dead_rows and alias not in self._unsupported_aliases
+        if not (is_due and is_supported):
             return
         settings = current()
         outbox_sql = f"{_HAS_INDEX}, {_QUARANTINED_IDS}, {_FIRST_PENDING_ID}"
@@ -136,6 +140,13 @@ class Bookmarks:
         started_at = time.monotonic()
         try:
             [row] = fetch_rows(alias, query)
+        except DatabaseError as error:
+            if not is_rejection(error):
+                raise
+            log_rejection(alias, "skip dead rows during backups", error)
+            self._unsupported_aliases.add(alias)
+            self._discard(alias)
+            return
         finally:  # If the read exceeds the project's statement timeout, the next polls must do without it.
             pause_seconds = max(MIN_READ_INTERVAL_SECONDS, get_check_pause(time.monotonic() - started_at))
             self._next_read_at[alias] = time.monotonic() + pause_seconds

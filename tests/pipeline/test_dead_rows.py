@@ -2,7 +2,6 @@
 
 import json
 import math
-import time
 from contextlib import contextmanager
 from datetime import timedelta
 from statistics import median_low
@@ -201,15 +200,13 @@ def test_poll_time_stays_unchanged_while_an_endpoint_is_busy(clock):
         assert not EndpointState.objects.filter(next_at__isnull=False).exists()
 
 
-@pytest.mark.parametrize("absence", ["reconnection", "poll interval"])
+@pytest.mark.parametrize("absence", ["reconnection", "none"])
 def test_returning_worker_debounces_with_the_events_that_waited_in_the_outbox(receiver, clock, absence):
     with start_worker(FEW, debounce={"quiet_seconds": 30, "max_seconds": 300}) as worker:
         in_threads(lambda: emit_for("busy", subject="order 1"))
         work(worker)
         if absence == "reconnection":
             connection.close()
-        else:
-            time.sleep(1)
         [newer] = emit_for("busy", subject="order 1")
         already_received = len(receiver.ids())
         clock.advance(minutes=10)

@@ -135,18 +135,32 @@ def sent(events):
     return FanOutResult(events=events, endpoint_ids={1}, lease=build_lease())
 
 
-@pytest.mark.parametrize(
-    ("has_dead_rows", "steps"), [(False, ["poll", "fan out", "claim"]), (True, ["poll", "claim", "fan out"])]
-)
-def test_busy_worker_claims_due_endpoints_before_or_with_new_events(
-    stage, worker, monkeypatch, has_dead_rows, steps
-):
+@pytest.mark.parametrize("has_dead_rows", [False, True])
+def test_worker_fans_out_before_it_claims_due_endpoints(stage, worker, monkeypatch, has_dead_rows):
     monkeypatch.setattr(type(worker._scheduler), "has_many_dead_rows", lambda *_: has_dead_rows)
     stage.poll_time = stage.database_time
     stage.batches.append(sent(1))
     worker.wake()
-    assert stage.run_pass(worker)[1] == steps
+    assert stage.run_pass(worker)[1] == ["poll", "fan out", "claim"]
     assert (stage.fan_out_claim is not None) == has_dead_rows
+
+
+def test_due_retries_get_a_turn_although_new_events_could_take_every_slot(stage, worker, monkeypatch):
+    def take_all_slots(alias, source, claim):
+        if claim is not None:
+            worker._capacity.slots = 0
+        return sent(1)
+
+    monkeypatch.setattr(type(worker._scheduler), "has_many_dead_rows", lambda *_: True)
+    monkeypatch.setattr(loop, "fan_out_batch", take_all_slots)
+    stage.batches.append(sent(1))
+    claim_count = 0
+    for _ in range(6):
+        stage.poll_time = stage.database_time
+        worker._capacity.slots = 1
+        worker.wake()
+        claim_count += "claim" in stage.run_pass(worker)[1]
+    assert claim_count == 3
 
 
 def test_idle_worker_polls_at_its_interval(stage, worker):

@@ -59,8 +59,6 @@ MAX_RETRY_SECONDS = 5.0
 IDLE_CONNECTION_SECONDS = 10.0
 # A process that is not part of a pool has no shared schedule to check, and waits for up to this long.
 MAX_WAIT_SECONDS = 1.0
-# A busy process starts its next pass within this time.
-MAX_BUSY_PAUSE_SECONDS = 0.5
 
 
 class Worker:
@@ -99,7 +97,7 @@ class Worker:
         # A lower bound for the endpoints' poll times.
         self._since = EPOCH
         self._refresh_at = 0.0
-        self._pass_ended_at = -math.inf
+        self._lacked_slots_for_due = False
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
         self._fan_out_outages: defaultdict[str | None, Outage] = defaultdict(_create_outage)
         self._outbox_outages: dict[str, Recovery] = {}
@@ -239,7 +237,6 @@ class Worker:
             self._fan_out(self.alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
-        self._pass_ended_at = time.monotonic()
         if work.has_found_work or work.has_pending_outbox or work.has_due_endpoints:
             self._scheduler.bookmarks.record_work()
         has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
@@ -248,33 +245,32 @@ class Worker:
         )
 
     def _poll_and_work(self, work: PassResult, due_ids: set[int]) -> None:
-        """Poll, fan out one batch of each outbox, and claim the due deliveries."""
+        """Poll, fan out one batch of each outbox, and claim the due deliveries.
+
+        Fanning out comes first, because a new event can supersede a due delivery.
+        """
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
             run_sweep(self.alias)
         started_at = time.monotonic()
-        # After a pause or a reconnection, the events that have waited can supersede due deliveries.
-        is_busy = started_at - self._pass_ended_at < MAX_BUSY_PAUSE_SECONDS
-        may_claim_first = is_busy and self._scheduler.has_many_dead_rows(self.alias)
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
             self.idle_at = started_at
         work.seconds_until_due = poll.seconds_until_due
         work.has_pending_outbox = bool(poll.outboxes or self._outbox_outages)
         work.has_due_endpoints = poll.seconds_until_due <= 0
-
-        def claim() -> None:
+        for source in poll.outboxes:
+            self._fan_out(source, work, may_claim=self._may_claim_during_fan_out(work))
+        if work.has_due_endpoints:
             self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work, due_ids)
 
-        # A fan-out claims only for the endpoints that its events match. If others are due, one lease covers
-        # them all instead. That changes the new events' poll times twice, which is slow among dead rows.
-        claims_first = work.has_due_endpoints and may_claim_first
-        if claims_first:
-            claim()
-        for source in poll.outboxes:
-            self._fan_out(source, work, may_claim=claims_first or not work.has_due_endpoints)
-        if work.has_due_endpoints and not claims_first:
-            claim()
+    def _may_claim_during_fan_out(self, work: PassResult) -> bool:
+        """Return whether a fan-out claims for its own endpoints, ahead of any others that are due."""
+        if not work.has_due_endpoints:
+            return True
+        # One lease for all due endpoints changes the new events' poll times twice, which is slow among dead
+        # rows. It is still needed if the new events would otherwise keep taking all slots.
+        return self._scheduler.has_many_dead_rows(self.alias) and not self._lacked_slots_for_due
 
     def _poll(self) -> polling.PollResult:
         poll = polling.poll_database(self.alias, self._since, self._outbox_outages)
@@ -322,7 +318,8 @@ class Worker:
 
     def _claim(self, now: datetime, work: PassResult, due_ids: set[int]) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
-        if self._capacity.slots <= 0:
+        self._lacked_slots_for_due = self._capacity.slots <= 0
+        if self._lacked_slots_for_due:
             work.has_backlog = True
             return
         lease = claim_deliveries(

@@ -105,3 +105,13 @@ def test_new_endpoint_uses_only_the_slots_of_new_endpoints(network, min_in_fligh
     waiting(endpoint, 10)
     lease = claim_deliveries(ALIAS, Capacity(slots=100, slow_slots=2), db_now(ALIAS), [endpoint.pk])
     assert len(lease.groups) == 2
+
+
+@pytest.mark.parametrize(
+    ("stored_limit", "corrected", "limit"),
+    [(80, 8, 8), (80, None, 4), (40, 8, 8), (2, None, 2), (90, 8, 90), (90, None, 90), (80, 85, 85)],
+)
+def test_lowering_the_minimum_takes_back_what_it_granted(stored_limit, corrected, limit):
+    endpoint = EndpointFactory(min_in_flight=80, state__window=stored_limit, state__latency_ms=2_000)
+    update_endpoint(OPERATOR, endpoint, {"min_in_flight": corrected})
+    assert read_limit() == limit

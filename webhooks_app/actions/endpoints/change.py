@@ -13,7 +13,7 @@ from django.db import transaction
 from django.db.models import F
 
 from ... import conf
-from ...core.retries.pacing import INITIAL_CONCURRENCY, apply_min_in_flight
+from ...core.retries.pacing import INITIAL_CONCURRENCY, apply_min_in_flight, revoke_min_in_flight
 from ...db import transactions
 from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
@@ -86,10 +86,14 @@ def change_state(
     publisher.wake_on_commit(alias)
 
 
-def restart_concurrency(alias: str, endpoint: Endpoint, state: EndpointState) -> None:
+def restart_concurrency(
+    alias: str, endpoint: Endpoint, state: EndpointState, *, previous_minimum: int | None = None
+) -> None:
     """Apply `min_in_flight` to the limit in a locked state row, if the circuit breaker is closed."""
-    # Until the first response, a higher limit can only come from an earlier `min_in_flight`.
-    proven_limit = INITIAL_CONCURRENCY if state.latency_ms is None else state.window
+    if state.latency_ms is None:  # Before the first response, only an earlier minimum can have raised it.
+        proven_limit = INITIAL_CONCURRENCY
+    else:
+        proven_limit = revoke_min_in_flight(previous_minimum, state.window)
     limit = apply_min_in_flight(endpoint.min_in_flight, proven_limit)
     if limit != state.window and state.breaker == EndpointState.Breaker.CLOSED:
         # Open requests were claimed with the previous value, so their results would undo the change.

@@ -341,6 +341,7 @@ def _apply_changes(
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     details = build_audit_details(columns)
+    previous_minimum = endpoint.min_in_flight
     if columns.keys() & POLICY_FIELDS and state.breaker != EndpointState.Breaker.CLOSED:
         start_generation(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
     if columns.keys() & ADMISSION_FIELDS:
@@ -365,7 +366,7 @@ def _apply_changes(
         change_endpoint(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
     if columns.keys() & {"url", "min_in_flight"}:
-        restart_concurrency(alias, endpoint, state)
+        restart_concurrency(alias, endpoint, state, previous_minimum=previous_minimum)
     if "debounce" in columns:
         apply_debounce_change(alias, endpoint, now)
 

@@ -107,6 +107,11 @@ def apply_min_in_flight(min_in_flight: int | None, limit: int = INITIAL_CONCURRE
     return max(limit, min_in_flight or 0)
 
 
+def revoke_min_in_flight(min_in_flight: int | None, limit: int) -> int:
+    """Return the adaptive limit without what ``min_in_flight`` may have granted. A higher one is proven."""
+    return limit if limit > (min_in_flight or 0) else min(limit, INITIAL_CONCURRENCY)
+
+
 def has_queue(response_time: float, idle_response_time: float) -> bool:
     """Return whether requests seem to wait at the receiver. The two times have the same unit."""
     return response_time > 2 * idle_response_time

@@ -2,6 +2,7 @@
 
 import signal
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from django.core.management import CommandError, call_command
@@ -13,9 +14,10 @@ from tests.support.pipeline.fixtures import clock, configure, receiver
 from tests.support.pipeline.receiver import reply
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
+from webhooks_app.management.commands.webhooks_run import Command
 from webhooks_app.models import Delivery, Event
 from webhooks_app.pipeline import publisher
-from webhooks_app.worker import loop
+from webhooks_app.worker import loop, standalone
 
 __all__ = ["clock", "configure", "receiver"]
 
@@ -102,3 +104,17 @@ def test_single_run_reports_an_unavailable_outbox(receiver, configure, monkeypat
         with pytest.raises(CommandError, match="outbox database second is unavailable"):
             run_once()
     assert len(receiver.requests) == 1
+
+
+@pytest.mark.pg
+@pytest.mark.parametrize("interval", ["2", "5", "60"])
+def test_longer_interval_does_not_poll_for_jobs_more_often(configure, monkeypatch, interval):
+    configure(QUEUE="notify", POLL_INTERVAL_SECONDS=None)
+    list_job_services = Mock(side_effect=SystemExit)
+    monkeypatch.setattr(standalone, "list_job_services", list_job_services)
+    monkeypatch.setattr(Command, "_check_schema", lambda *_, **__: None)
+    for arguments in ([], ["--interval", interval]):
+        with pytest.raises(SystemExit):
+            call_command("webhooks_run", *arguments)
+    by_default, with_interval = list_job_services.call_args_list
+    assert with_interval == by_default

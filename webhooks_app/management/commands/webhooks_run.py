@@ -73,7 +73,7 @@ class Command(DatabaseCommand):
         """Run until a signal arrives, then wait for in-flight requests to be recorded."""
         if interval is None:
             interval = current().POLL_INTERVAL_SECONDS
-        listening_interval = DEFAULT_POLL_SECONDS if interval is None else None
+        listening_interval = _choose_listening_interval(interval)
         if interval is None:
             interval = DEFAULT_INTERVAL_SECONDS
         if not 0.01 <= interval <= 60:
@@ -121,6 +121,14 @@ class Command(DatabaseCommand):
                 raise CommandError(message) from error
             self.stderr.write(f"{message}\nWaiting for the database.")
         connections[alias].close()
+
+
+def _choose_listening_interval(interval: float | None) -> float | None:
+    """Return the interval while notifications arrive, or None if the worker is not to rely on them."""
+    if interval is None:
+        return DEFAULT_POLL_SECONDS
+    # A worker that does not rely on them looks for jobs every second, which would defeat a longer interval.
+    return interval if interval > standalone.POLL_SECONDS else None
 
 
 def _catch_stop_signals() -> threading.Event:

@@ -21,6 +21,7 @@ PAGES = [
     "howto/personal-data.md",
     "howto/portal.md",
     "howto/pull.md",
+    "howto/slow-receivers.md",
     "reference/emit.md",
     "reference/event-types.md",
     "reference/limits.md",

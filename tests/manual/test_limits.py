@@ -49,3 +49,9 @@ def test_rate_limit_is_raised(run_example):
 def test_minimum_raises_the_limit_immediately(run_example):
     run_example("reference/limits.md", "min_in_flight").allow_thirty_requests(EndpointFactory())
     assert EndpointState.objects.get().window == 30
+
+
+def test_host_gets_its_own_rate(run_example):
+    run_example("howto/slow-receivers.md", "RATE_LIMITS_BY_HOST")
+    rate = current().RATE_LIMITS_BY_HOST["hooks.partner.example"]
+    assert (rate.per_second, rate.burst) == (9, 50)

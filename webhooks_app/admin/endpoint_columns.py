@@ -16,6 +16,7 @@ from ..ops.health import EndpointStatus, Health
 from ..ops.holds import BREAKER, DISABLED, PAUSED, RETRY_AFTER
 from ..pages import texts
 from ..pages.readiness import get_page_status
+from ..pipeline.scheduling.limits import name_host_setting
 from . import display
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ DELIVERY_FIELDS = ("node", "lag", "counts", "last_error")
 RATE_LIMIT_LABELS = {
     "webhook": "endpoint limit",
     "tenant": "tenant limit (its own rate, or else TENANT_RATE_LIMIT)",
-    "host": "host limit (HOST_RATE_LIMIT)",
+    "host": "host limit ({host_setting})",
     "unproven": "limit for URLs that have never succeeded (UNPROVEN_RATE_LIMIT)",
 }
 
@@ -213,7 +214,8 @@ class EndpointColumns:
     @admin.display(description="rate limited by")
     def limited_by(self, endpoint: "EndpointWithHealth") -> str:
         """Return the rate limit that is delaying deliveries."""
-        return RATE_LIMIT_LABELS.get(endpoint.health.limited_by or "", texts.EMPTY_VALUE)
+        label = RATE_LIMIT_LABELS.get(endpoint.health.limited_by or "", texts.EMPTY_VALUE)
+        return label.format(host_setting=name_host_setting(endpoint.url))
 
     # --- deliveries
 

@@ -110,6 +110,12 @@ class Settings:
         default=TENANT_RATE_LIMIT, metadata=_parsed_by(parse_rate, _RATE_HINT)
     )
     HOST_RATE_LIMIT: Rate | None = field(default=HOST_RATE_LIMIT, metadata=_parsed_by(parse_rate, _RATE_HINT))
+    RATE_LIMITS_BY_HOST: Mapping[str, Rate | None] = field(
+        default_factory=dict,
+        metadata=_parsed_by(
+            parse.rates_by_host, 'Write {"hooks.example.com": {"per_second": 9, "burst": 50}}.'
+        ),
+    )
     UNPROVEN_RATE_LIMIT: Rate | None = field(
         default=UNPROVEN_RATE_LIMIT, metadata=_parsed_by(parse_rate, _RATE_HINT)
     )

@@ -16,12 +16,14 @@ from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
 from django.utils.functional import Promise
 
+from ..core.addresses.host_patterns import parse_exact_host
 from ..core.addresses.ports import Ports
 from ..core.addresses.ssrf import Refused, Rules, parse_url
 from ..core.events.payload import DROP, HASH
 from ..core.formats.cloudevents import SOURCE
 from ..core.http.headers import check_header
 from ..core.matching.subscriptions import check_patterns
+from ..core.retries.rate import Rate, parse_rate
 from ..core.text.trimming import trim
 from ..core.validation import InvalidValue
 
@@ -186,6 +188,19 @@ def redactions(value: Any) -> dict[str, dict[str, str]]:
         actions = {string(path): choice(DROP, HASH)(action) for path, action in dictionary(paths).items()}
         rules.setdefault(string(pattern), {}).update(actions)
     return rules
+
+
+def rates_by_host(value: Any) -> dict[str, Rate | None]:
+    rates: dict[str, Rate | None] = {}
+    for name, rate in dictionary(value).items():
+        try:
+            host = parse_exact_host(string(name))
+            if host in rates:
+                raise ValueError(f"{host} is listed twice")
+            rates[host] = parse_rate(rate)
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"has an invalid entry {name!r}: {error}") from None
+    return rates
 
 
 def api_rate_limits(value: Any) -> dict[str, int]:

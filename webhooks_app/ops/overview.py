@@ -13,6 +13,7 @@ from django.db.models.functions import RowNumber
 
 from ..conf import current
 from ..core.errors.causes import Cause
+from ..core.monitoring.overloaded_hosts import MIN_AFFECTED_TENANTS
 from ..db import transactions
 from ..models import Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED
@@ -31,6 +32,7 @@ from .doctor.flow import (
     check_quarantine,
     check_sweep,
 )
+from .doctor.hosts import build_timeout_filter, check_shared_hosts
 from .doctor.network import check_network
 from .doctor.pruning import SUBJECT as PRUNING_SUBJECT
 from .doctor.pruning import check_pruning
@@ -121,6 +123,8 @@ class Overview:
     findings: Sequence[Finding]
     # The topic subscriptions that are not being read.
     subscriptions: Sequence[FailingSubscription]
+    # The hosts at which many tenants' requests have timed out.
+    shared_hosts: Sequence[Finding] = ()
 
     @property
     def delays_deliveries(self) -> bool:
@@ -145,6 +149,7 @@ def build_overview(alias: str) -> Overview:
         failing=Count("pk", filter=build_failing_filter(alias)),
         auto_disabled=Count("pk", filter=REPORTABLE_DISABLED),
         **{name: Count("pk", filter=condition) for name, condition in other_filters.items()},
+        timed_out=Count("pk", filter=build_timeout_filter(now)),
         next_poll_at=Min("state__next_at"),
     )
     hours = count_failures(alias, since, now).apply(
@@ -180,6 +185,7 @@ def build_overview(alias: str) -> Overview:
             describe_stalls(stalls, now) if stalls else _check_polling(counts["next_poll_at"], now),
         ],
         subscriptions=find_failing_subscriptions(alias, now),
+        shared_hosts=list(check_shared_hosts()) if counts["timed_out"] >= MIN_AFFECTED_TENANTS else (),
     )
 
 

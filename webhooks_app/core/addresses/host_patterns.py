@@ -4,6 +4,7 @@ import re
 from ipaddress import ip_network
 
 from ..text.trimming import trim
+from .ssrf import Refused, Rules, parse_url
 
 _HOST_PATTERN = re.compile(r"\.?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _ORIGIN = re.compile(r"(?:[a-z][a-z0-9+.-]*://)?(?P<host>[^/:]+)(?::[0-9]+)?/?")
@@ -41,6 +42,29 @@ def parse_deny_pattern(entry: str) -> str:
     if not _HOST_PATTERN.fullmatch(host):
         raise ValueError("it is not a valid host name")
     return host
+
+
+def parse_exact_host(entry: str) -> str:
+    """Return a host name in the form that it has in an endpoint's stored URL.
+
+    Raises:
+        ValueError: The entry is not exactly one host name.
+    """
+    host = trim(entry).lower().rstrip(".")
+    if _is_network(host):
+        raise ValueError("it is an IP address, but endpoints have host names")
+    if re.search("[/?#@]", host):
+        raise ValueError("it must be a host name, not a URL")
+    if ":" in host:
+        raise ValueError("it must be a host name without a port")
+    if "*" in host or host.startswith("."):
+        raise ValueError("wildcards are not supported, so list each host name")
+    if not host.isascii():
+        host = _encode_international_name(host)
+    try:
+        return parse_url(f"https://{host}/", Rules()).host
+    except Refused:
+        raise ValueError("it is not a valid host name") from None
 
 
 def _is_network(entry: str) -> bool:

@@ -13,6 +13,9 @@ from ..validation import InvalidValue, check_number
 MIN_PER_SECOND = 0.001
 MAX_PER_SECOND = 100_000.0
 MAX_BURST = 1_000_000.0
+# A round has the tokens of this time, but less than the burst, so that a late worker wastes none.
+ROUND_SECONDS = 2.5
+MAX_ROUND_SHARE = 0.8
 
 _LIMITS: Mapping[str, tuple[float, float]] = {
     "per_second": (MIN_PER_SECOND, MAX_PER_SECOND),
@@ -103,3 +106,9 @@ def seconds_until_token(rate: Rate, tokens: float) -> float:
     if tokens >= 1.0:
         return 0.0
     return (math.ceil((1.0 - tokens) / rate.per_second * 1e6) + 1) / 1e6
+
+
+def seconds_until_round(rate: Rate, tokens: float) -> float:
+    """Return the seconds until a bucket has enough tokens to divide among the endpoints that wait for it."""
+    round_tokens = max(1.0, min(rate.per_second * ROUND_SECONDS, rate.burst * MAX_ROUND_SHARE))
+    return seconds_until_token(rate, tokens - round_tokens + 1.0)

@@ -10,6 +10,7 @@ from . import (
     deliveries,
     environment,
     flow,
+    hosts,
     network,
     notifications,
     privacy,
@@ -50,6 +51,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("topics", flow.check_rejected_records),
     (pruning.SUBJECT, pruning.check_pruning),
     (notifications.SUBJECT, notifications.check_notifications),
+    (hosts.SUBJECT, hosts.check_shared_hosts),
     ("endpoints", flow.check_endpoints),
 )
 

@@ -12,6 +12,7 @@ from ...conf import current
 from ...db import transactions
 from ...db.rejected_writes import find_rejection
 from ...models import Endpoint
+from ...pipeline.scheduling.limits import name_host_setting
 from ..old_snapshots import add_snapshot_advice
 from ..undelivered.backlog import find_oldest_due
 from ..undelivered.rate_limits import find_limiting_rate
@@ -26,7 +27,7 @@ MAX_LISTED_CAUSES: Final = 3
 _RATE_LIMIT_HINTS: Final = {
     "webhook": "Increase the endpoint's rate_limit if the receiver can handle more requests.",
     "tenant": "Increase the tenant's own rate or, if it has none, TENANT_RATE_LIMIT.",
-    "host": "Increase HOST_RATE_LIMIT if the host can handle more requests. Discord's limit is fixed.",
+    "host": "Increase {host_setting} if the host can handle more requests. Discord's limit is fixed.",
     "unproven": "Fix the receiver. This limit applies until a delivery to the endpoint succeeds.",
 }
 
@@ -93,9 +94,8 @@ def _check_overdue() -> Finding:
         fix = "Search the workers' log for the error, and fix the class or its data. No event is lost."
         return warning(SUBJECT, f"{message} because {error}", fix)
     if limit_name := find_limiting_rate(alias, endpoint, now):
-        return warning(
-            SUBJECT, f"{message} because of the {limit_name} rate limit", _RATE_LIMIT_HINTS[limit_name]
-        )
+        fix = _RATE_LIMIT_HINTS[limit_name].format(host_setting=name_host_setting(endpoint.url))
+        return warning(SUBJECT, f"{message} because of the {limit_name} rate limit", fix)
     hint = format_worker_hint(current().QUEUE_NAME)
     fix = f"{hint} If workers are already running, check their log and the receiver's speed."
     return warning(SUBJECT, message, add_snapshot_advice(fix, alias, now))

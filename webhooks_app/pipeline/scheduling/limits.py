@@ -8,6 +8,11 @@ An endpoint is unproven if it has failed and never succeeded. All unproven endpo
 low limit, so that retries cannot be used to flood a third party. The unproven endpoints of one owner can use
 half of that limit, which leaves tokens for other owners. An endpoint's first success exempts it from the
 limit.
+
+A host's own rate can be so low that one backlog uses all of it. That endpoint is polled after each response,
+and would take every token before the others looked again. Such a bucket therefore works in *rounds*: once it
+is empty, it gives no token until it has enough for a round. All of its endpoints wait for that same time, so
+that one lease divides the tokens among them.
 """
 
 import re
@@ -20,7 +25,7 @@ from json import loads
 
 from ...conf import current
 from ...core.chat.limits import DISCORD_HOSTS, DISCORD_SHARED_RATE
-from ...core.retries.rate import Rate, count_tokens, parse_rate, seconds_until_token
+from ...core.retries.rate import Rate, count_tokens, parse_rate, seconds_until_round, seconds_until_token
 from ...db.transactions import Tx
 from ...models import EndpointState
 from ..work import ClaimedDelivery, Lease
@@ -31,12 +36,15 @@ from .scheduler_state import get_scheduler_state
 # requests per second do not need 100 polls. For a shared bucket, the poll waits for SHARED_REFILL_SECONDS of
 # tokens. Otherwise, every endpoint that shares the bucket would be polled ten times per second.
 REFILL_SECONDS, SHARED_REFILL_SECONDS = 0.1, 5.0
+# If the endpoints that wait for a round need several leases, this jitter varies which of them are first.
+ROUND_JITTER_SECONDS = 0.001
 # A request takes one extra token from the shared buckets for each multiple of this size.
 BYTES_PER_EXTRA_TOKEN = 65_536
 # Each worker can use this fraction of a shared limit, its local allowance, without reading the bucket's row.
 # Requests to a host with little traffic therefore need no extra query.
 LOCAL_FRACTION, MAX_LOCAL_BUCKETS = 0.01, 50_000
 TENANT_PREFIX = "tenant:"
+HOST_PREFIX = "host:"
 UNPROVEN_HOST_PREFIX = "unproven:host:"
 
 
@@ -66,16 +74,25 @@ def count_refill_tokens(rate: Rate, seconds: float) -> float:
 
 @dataclass(slots=True)
 class Bucket:
-    """A token bucket that holds `tokens` at the time `at`. This transaction has used `taken` of them."""
+    """A token bucket that holds `tokens` at the time `at`. This transaction has used `taken` of them.
+
+    Attributes:
+        has_rounds: the bucket is that of a host with its own rate.
+        was_empty: the last transaction that took tokens left none.
+    """
 
     rate: Rate
     tokens: float
     at: datetime
     taken: int = 0
+    has_rounds: bool = False
+    was_empty: bool = False
 
     @property
     def tokens_left(self) -> int:
-        """The number of whole tokens that remain."""
+        """The number of whole tokens that can still be taken."""
+        if self.has_rounds and self.was_empty and seconds_until_round(self.rate, self.tokens):
+            return 0
         # The small addition keeps a floating-point error from rounding a whole token down.
         return int(self.tokens + 1e-9) - self.taken
 
@@ -92,7 +109,9 @@ def _refill_bucket(rate: Rate, tokens: float | None, since: datetime | None, now
     A transaction that waited for the lock can have an earlier `now` than the previous one. The bucket's time
     never moves back, because that would add the same tokens twice.
     """
-    return Bucket(rate, count_tokens(rate, tokens, since, now), now if since is None else max(since, now))
+    counted_at = now if since is None else max(since, now)
+    was_empty = tokens is not None and tokens < 1
+    return Bucket(rate, count_tokens(rate, tokens, since, now), counted_at, was_empty=was_empty)
 
 
 @dataclass(slots=True)
@@ -139,6 +158,10 @@ class Buckets:
             bucket = self.shared[key]
             if bucket.tokens_left >= 1:
                 continue
+            if bucket.has_rounds:
+                seconds = seconds_until_round(bucket.rate, bucket.tokens - bucket.taken)
+                waits.append(seconds + offset * ROUND_JITTER_SECONDS)
+                continue
             soonest = bucket.wait(SHARED_REFILL_SECONDS / 2)
             latest = bucket.wait(SHARED_REFILL_SECONDS)
             if key.startswith(TENANT_PREFIX) and latest > SHARED_REFILL_SECONDS:
@@ -154,6 +177,11 @@ class Buckets:
     def _get_all(self, endpoint_id: int) -> list[Bucket]:
         buckets = self._get_shared(endpoint_id)
         return [*buckets, self.by_endpoint[endpoint_id]] if endpoint_id in self.by_endpoint else buckets
+
+
+def name_host_setting(url: str) -> str:
+    """Return the name of the setting that limits the rate to a stored URL's host."""
+    return "RATE_LIMITS_BY_HOST" if get_host(url) in current().RATE_LIMITS_BY_HOST else "HOST_RATE_LIMIT"
 
 
 def get_shared_limits(
@@ -175,13 +203,13 @@ def get_shared_limits(
     is_platform = tenant_id is None and partner_id is None
     if owner_rate is not None and not is_platform:
         limits[owner] = owner_rate
-    if settings.HOST_RATE_LIMIT is not None:
-        host = get_host(url)
-        limits[f"host:{host}"] = settings.HOST_RATE_LIMIT
-        if host in DISCORD_HOSTS:
-            limits["host:*discord"] = DISCORD_SHARED_RATE
+    host = get_host(url)
+    if (host_rate := settings.RATE_LIMITS_BY_HOST.get(host, settings.HOST_RATE_LIMIT)) is not None:
+        limits[f"{HOST_PREFIX}{host}"] = host_rate
+    if host in DISCORD_HOSTS and settings.HOST_RATE_LIMIT is not None:
+        limits[f"{HOST_PREFIX}*discord"] = DISCORD_SHARED_RATE
     if unproven and (unproven_rate := settings.UNPROVEN_RATE_LIMIT) is not None:
-        limits[f"{UNPROVEN_HOST_PREFIX}{get_host(url)}"] = unproven_rate
+        limits[f"{UNPROVEN_HOST_PREFIX}{host}"] = unproven_rate
         # A limit per host is not enough, because one owner could register many host names that point to the
         # same third party.
         if not is_platform:
@@ -223,6 +251,9 @@ def read_buckets(
             for endpoint in endpoints
         }
         buckets.shared = lock_buckets(tx, to_lock, now)
+        own_rates = current().RATE_LIMITS_BY_HOST
+        for key, bucket in buckets.shared.items():
+            bucket.has_rounds = key.removeprefix(HOST_PREFIX) in own_rates
     return buckets
 
 

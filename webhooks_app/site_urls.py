@@ -10,25 +10,29 @@ from django.utils.encoding import escape_uri_path
 from . import conf
 
 
-def build_site_url(path: str, request: HttpRequest | None = None) -> str:
+def build_site_url(path: str, request: HttpRequest | None = None, *, use_site_path: bool = True) -> str:
     """Return the URL for a path that this thread has reversed.
 
     The scheme and the host come from SITE_URL, or else from the request. With neither, the result is a path.
+
+    Args:
+        use_site_path: If nothing else says where the site is mounted, use the path of SITE_URL. Pass False
+            for a link that is usually built during a request, where no script prefix means the root.
     """
     site = urlsplit(conf.current().SITE_URL or (request.build_absolute_uri("/") if request else ""))
     origin = f"{site.scheme}://{site.netloc}" if site.netloc else ""
-    return origin + add_script_prefix(path, request)
+    if request is not None:
+        return origin + path
+    site_path = site.path.rstrip("/") if use_site_path else ""
+    is_in_urlconf = path.startswith(f"{site_path}/")
+    return origin + get_missing_prefix(default="" if is_in_urlconf else site_path) + path
 
 
-def add_script_prefix(path: str, request: HttpRequest | None = None) -> str:
-    """Prepend the path at which the site is mounted, unless `reverse()` has done so.
+def get_missing_prefix(*, default: str = "") -> str:
+    """Return the path at which the site is mounted, or "" if `reverse()` adds it in this thread.
 
     Django sets that prefix only in the main thread and during requests, so a worker's threads lack it.
     """
-    if request is not None or get_script_prefix() != "/":
-        return path
-    if script_name := (settings.FORCE_SCRIPT_NAME or "").rstrip("/"):
-        return escape_uri_path(script_name) + path
-    site_path = urlsplit(conf.current().SITE_URL or "").path.rstrip("/")
-    is_in_urlconf = path.startswith(f"{site_path}/")
-    return path if is_in_urlconf else site_path + path
+    if get_script_prefix() != "/":
+        return ""
+    return escape_uri_path((settings.FORCE_SCRIPT_NAME or "").rstrip("/")) or default

@@ -8,16 +8,19 @@ from inspect import signature
 from io import IOBase
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Any, Final, cast
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import unquote, urljoin, urlsplit
 
+from django.conf import settings as django_settings
 from django.core.exceptions import ObjectDoesNotExist
 from django.core.files import File
 from django.db import DatabaseError, InterfaceError
 from django.http import HttpRequest
+from django.urls import is_valid_path
 from django.utils.functional import Promise
 
 from .. import conf
 from ..core.json.structures import is_structure
+from ..site_urls import build_site_url, get_missing_prefix
 
 SerializerContext = Mapping[str, Any] | Callable[[Any], Mapping[str, Any]]
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
@@ -40,7 +43,19 @@ class _SiteRequest(HttpRequest):
         return urlsplit(self._site_url).netloc
 
     def build_absolute_uri(self, location: str | None = None) -> str:
-        return urljoin(f"{self._site_url}/", str(location or "")) if self._site_url else str(location or "/")
+        path = str(location or "")
+        if get_missing_prefix() and _is_route(path):
+            return build_site_url(path)
+        return urljoin(f"{self._site_url}/", path) if self._site_url else path or "/"
+
+
+def _is_route(location: str) -> bool:
+    """Return whether a location comes from `reverse()`. The URL of a file is complete without a prefix."""
+    folders = tuple(
+        url for url in (django_settings.MEDIA_URL, django_settings.STATIC_URL) if url and url != "/"
+    )
+    is_complete = location.startswith(("//", f"{get_missing_prefix()}/", *folders))
+    return not is_complete and bool(is_valid_path(unquote(location.partition("?")[0])))
 
 
 def build_default_context() -> dict[str, Any]:

@@ -13,7 +13,7 @@ from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...exceptions import InvalidRequest
 from ...routing import find_portal_path
-from ...site_urls import add_script_prefix, build_site_url
+from ...site_urls import build_site_url, get_missing_prefix
 from ..endpoints.fields import ErrorCollector
 from .actor import Actor
 from .portal_links import Link, create_link
@@ -47,8 +47,8 @@ def create_link_to_page(
         errors = ErrorCollector()
         page_path = None if page is None else errors.check(resolve_page, page, home)
         errors.raise_if_any()
-    query = "?" + urlencode({"next": add_script_prefix(page_path, request)}) if page_path else ""
-    return link, build_site_url(f"{home}enter/{link.token}/{query}", request)
+    query = "?" + urlencode({"next": get_missing_prefix() + page_path}) if page_path else ""
+    return link, build_site_url(f"{home}enter/{link.token}/{query}", request, use_site_path=False)
 
 
 def resolve_page(page: object, home: str) -> str:

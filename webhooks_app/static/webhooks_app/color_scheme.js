@@ -26,18 +26,21 @@
 
   // Returns "light", "dark", or "" to keep the scheme that the page declares.
   function findScheme(part) {
+    const text = parseColor(getComputedStyle(part.parentElement).color);
+    if (!text) return "";
+    const hasLightText = isLight(text);
     for (let element = part; element; element = element.parentElement) {
       const style = getComputedStyle(element);
       const background = parseColor(style.backgroundColor);
       if (!background) return "";
-      if (style.backgroundImage !== "none") break;
+      // An image has no computed color, but light text shows that it is dark.
+      if (style.backgroundImage !== "none") return hasLightText ? "dark" : "";
       if (background[3] < MIDPOINT) continue;
       if (element === part) return ""; // A theme's background can itself depend on the scheme.
       return isLight(background) ? "light" : "dark";
     }
-    // Behind the part is an image or the browser's default background. Light text shows that it is dark.
-    const text = parseColor(getComputedStyle(part.parentElement).color);
-    return text && isLight(text) ? "dark" : "";
+    // The browser's default background has no computed color either.
+    return hasLightText ? "dark" : "light";
   }
 
   function update() {

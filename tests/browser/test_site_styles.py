@@ -1,0 +1,196 @@
+"""A grid of the portal's main pages in a site's layout, by the site's styles, its mode and the width."""
+
+from collections import defaultdict
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.browser.customer import HOME, Customer, catalog
+from tests.browser.inspector import PICTURES, WIDTHS
+from tests.browser.scene import BROKEN
+from tests.browser.site_styles import CELLS, DARK_THEME, SITES, Site, set_mode, use_site
+from tests.portal.layouts import GUIDE
+from tests.support.manual import find_example
+from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app.models import Delivery
+
+__all__ = ["catalog"]
+
+APPEARANCE = Path(__file__).with_name("appearance.js").read_text()
+# Screenshots are slow, so only this cell has one of every page.
+PICTURED_CELL = (1280, "dark-switch")
+DARK_TEXT = "rgb(29, 33, 41)"
+LIGHT_TEXT = "rgb(232, 233, 236)"
+
+
+@pytest.fixture
+def paths(scene):
+    """The main pages of a customer whose endpoint is failing, by name."""
+    endpoint = scene.webhook("acme", "Order sync")
+    scene.orders("acme", 1)
+    scene.set_response("acme", BROKEN)
+    scene.orders("acme", 2, 3)
+    return {
+        "endpoint": f"{endpoint.public_id}/",
+        "endpoints": "",
+        "add": "add/",
+        "activity": f"{endpoint.public_id}/?period=24h",
+        "recover": f"{endpoint.public_id}/recover/",
+        "deliveries": "deliveries/",
+        "delivery": f"deliveries/{Delivery.objects.latest('pk').public_id}/",
+        "events": "events/",
+        "security": "security/",
+    }
+
+
+@pytest.fixture
+def has_scripts():
+    return True
+
+
+@pytest.fixture
+def page(scene, browser, live_server, has_scripts):
+    with browser.new_context(
+        base_url=live_server.url, java_script_enabled=has_scripts, reduced_motion="reduce"
+    ) as context:
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
+        yield Customer(context.new_page(), live_server.url).page
+
+
+def open_page(page, path):
+    assert page.goto(HOME + path).ok
+    page.evaluate(APPEARANCE)
+
+
+def save_screenshot(page, name):
+    PICTURES.mkdir(parents=True, exist_ok=True)
+    (PICTURES / f"site-{name}.png").write_bytes(page.screenshot())
+
+
+def measure_page(page, path):
+    """Return the measurements of a page at each width."""
+    open_page(page, path)
+    measurements = {}
+    for width in WIDTHS:
+        page.set_viewport_size({"width": width, "height": 900})
+        measurements[width] = page.evaluate("appearance.measure()")
+    return measurements
+
+
+@pytest.fixture
+def check_cells(page, paths, scene, settings, tmp_path):
+    """A function that compares a site's cells with the portal's own layout. The cells share a loaded page."""
+
+    def check(site_name, cells):
+        site = SITES[site_name]
+        expected = {name: measure_page(page, path) for name, path in paths.items()}
+        use_site(page, settings, tmp_path, site)
+        problems = defaultdict(list)
+        for name, path in paths.items():
+            scene.work()  # After a minute without a sweep, the pages get another banner.
+            open_page(page, path)
+            for width, mode in cells:
+                page.set_viewport_size({"width": width, "height": 900})
+                set_mode(page, site, mode)
+                page.evaluate("appearance.settle()")
+                found = page.evaluate("expected => appearance.findProblems(expected)", expected[name][width])
+                if name == "endpoint" or (width, mode) == PICTURED_CELL:
+                    save_screenshot(page, f"{site_name}-{name}_{width}_{mode}")
+                if name == "add":  # This page has all the stylesheets.
+                    found += page.evaluate("appearance.findChangesToSite()")
+                for problem in found:
+                    problems[f"{site_name}, {mode}, {width} px: {problem}"].append(name)
+        report = "\n".join(f"{problem} ({', '.join(names)})" for problem, names in problems.items())
+        assert not report, report
+
+    return check
+
+
+@pytest.mark.parametrize("site_name", SITES)
+def test_grid(check_cells, site_name):
+    check_cells(site_name, CELLS)
+
+
+def test_dark_site_with_a_small_root_size(check_cells):
+    """CI runs this cell."""
+    check_cells("bootstrap3", [(390, "dark-switch")])
+
+
+@pytest.fixture
+def open_site(page, settings, tmp_path):
+    """A function that opens the endpoint form in a site's layout."""
+
+    def open_form(site, mode="light"):
+        use_site(page, settings, tmp_path, site)
+        page.goto(f"{HOME}add/")
+        set_mode(page, site, mode)
+
+    return open_form
+
+
+@pytest.mark.parametrize("has_scripts", [True, False])
+def test_documented_rules_apply_the_sites_dark_colors(page, open_site):
+    site = replace(SITES["bootstrap3"], rules=find_example(GUIDE, "color-scheme: dark").source)
+    open_site(site, "dark-switch")
+    field = page.get_by_label("Endpoint URL")
+    expect(field).to_have_css("color-scheme", "dark")
+    expect(field).to_have_css("color", "rgb(238, 238, 238)")
+    expect(field).to_have_css("background-color", "rgb(34, 34, 34)")
+    set_mode(page, site, "light-only")
+    expect(field).to_have_css("color", DARK_TEXT)
+
+
+@pytest.mark.parametrize("has_scripts", [False])
+def test_dark_site_is_readable_without_scripts_or_rules(page, open_site):
+    open_site(SITES["bootstrap3"], "dark-system")
+    save_screenshot(page, "without-scripts")
+    for part in (".wh-navigation", ".wh-content"):
+        expect(page.locator(part)).to_have_css("color", DARK_TEXT)
+        expect(page.locator(part)).to_have_css("background-color", "rgb(255, 255, 255)")
+
+
+@pytest.mark.parametrize(
+    ("rules", "color"),
+    [
+        pytest.param("main { background: #fff }", DARK_TEXT, id="light card"),
+        pytest.param("main { background: #fff1 }", LIGHT_TEXT, id="translucent card"),
+        pytest.param("main { background: #fff linear-gradient(#000, #222) }", LIGHT_TEXT, id="image"),
+        pytest.param("body { background: #fff; transition: background .3s }", LIGHT_TEXT, id="fade"),
+        pytest.param(".wh { background: #fff }", DARK_TEXT, id="theme's background"),
+        pytest.param(".wh { color-scheme: light }", DARK_TEXT, id="stated scheme"),
+    ],
+)
+def test_scheme_suits_what_is_behind_the_portal_on_a_dark_page(page, open_site, rules, color):
+    open_site(Site(rules=rules, dark_body="background: #111; color: #eee"), "dark-switch")
+    page.evaluate("new Promise(requestAnimationFrame)")
+    expect(page.get_by_role("heading", level=1)).to_have_css("color", color)
+
+
+def test_dark_attribute_on_a_page_that_stays_white_is_ignored(page, open_site):
+    open_site(Site(dark_switch=DARK_THEME), "dark-switch")
+    page.evaluate("new Promise(requestAnimationFrame)")
+    expect(page.get_by_role("heading", level=1)).to_have_css("color", DARK_TEXT)
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        ("--wh-bg", "--wh-fg", "--wh-accent", "--wh-on-accent"),
+        ("--body-bg", "--body-fg", "--default-button-bg", "--button-fg"),
+    ],
+)
+def test_theme_and_enlarged_text_apply(page, open_site, variables):
+    colors = ("color(srgb 1 1 0.9)", "color(srgb 0.2 0 0)", "color(srgb 1 0.8 0)", "color(srgb 0 0 0.2)")
+    theme = "; ".join(f"{name}: {color}" for name, color in zip(variables, colors, strict=True))
+    open_site(Site())
+    page.add_style_tag(content=f":root {{ font-size: 200%; {theme} }}")
+    background, text, accent, on_accent = colors
+    field = page.get_by_label("Endpoint URL")
+    button = page.get_by_role("button", name="Add endpoint")
+    expect(field).to_have_css("font-size", "28px")
+    expect(field).to_have_css("background-color", background)
+    expect(field).to_have_css("color", text)
+    expect(button).to_have_css("background-color", accent)
+    expect(button).to_have_css("color", on_accent)

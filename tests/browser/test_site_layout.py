@@ -48,6 +48,7 @@ def test_development_page_names_the_sources_that_make_it_work(page, inspector, s
     inspector.problems[:] = [each for each in inspector.problems if "Content Security Policy" not in each]
 
     sources = json.loads(re.search(r"\{.*\}", hint.text_content())[0])
+    assert all(source.startswith("'sha256-") for source in sources["script-src"])
     settings.WEBHOOKS = {**settings.WEBHOOKS, "PORTAL_CSP": sources}
     page.reload()
     expect(page.get_by_role("banner")).to_have_css("background-color", BANNER_COLOR)
@@ -62,6 +63,23 @@ def test_development_page_suggests_the_nonce_that_a_script_has(page, inspector, 
     page.goto(create_portal_link("acme").url)
     expect(page.get_by_text("PORTAL_CSP")).to_contain_text('{"script-src":[CSP.NONCE]}')
     inspector.problems[:] = [each for each in inspector.problems if "Content Security Policy" not in each]
+
+
+def test_development_page_suggests_the_hash_of_an_event_handler(page, inspector, settings, tmp_path):
+    layout = '<head>{{ portal.head }}</head><button onclick="this.remove()">Hide</button>{{ portal.content }}'
+    override_templates(settings, tmp_path, {"portal/layout.html": layout})
+    settings.DEBUG = True
+    button = page.get_by_role("button", name="Hide")
+    page.goto(create_portal_link("acme").url)
+    button.click()
+    sources = json.loads(re.search(r"\{.*\}", page.get_by_text("PORTAL_CSP").text_content())[0])
+    assert "'unsafe-inline'" not in sources["script-src"]
+    inspector.problems[:] = [text for text in inspector.problems if "Content Security Policy" not in text]
+
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "PORTAL_CSP": sources}
+    page.reload()
+    button.click()
+    expect(button).to_have_count(0)
 
 
 # Rules for bare elements, like those of common CSS frameworks.

@@ -131,7 +131,7 @@ class DeliveryAdmin(ExportAdmin):
     list_filter = (StateFilter, PeriodFilter, LastErrorFilter, RangeFilter)
     change_list_template = "admin/webhooks_app/delivery_change_list.html"
     change_form_template = "admin/webhooks_app/delivery_change_form.html"
-    search_help_text = "Order, customer or event type"
+    search_help_text = "Reference, customer or event type"
     actions = ("send_again", "send_once", "cancel_selected")
     fields = (
         "id_display",

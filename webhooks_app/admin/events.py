@@ -87,7 +87,7 @@ class EventAdmin(ReadOnlyAdmin):
         "admin/webhooks_app/event/change_form.html",
         "admin/webhooks_app/event_change_form.html",
     )
-    search_help_text = "Order, customer or event type"
+    search_help_text = "Reference, customer or event type"
     actions = ("cancel_selected",)
     fields = (
         "id_display",

@@ -12,6 +12,7 @@ from django.template.context import RequestContext
 from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
+from ..models import RefusedRecord, TopicSubscription
 from ..ops.overview import Overview, build_overview
 from ..pages.permissions import may_read_responses
 from ..pages.webhook import OUTCOMES, build_day_chart, get_success_rate
@@ -44,6 +45,8 @@ def _get_changelist_links(site: AdminSite, request: HttpRequest) -> list[tuple[s
     models = [
         model for model in apps.get_app_config("webhooks_app").get_models() if site.is_registered(model)
     ]
+    if not _uses_topics():
+        models = [model for model in models if model not in (TopicSubscription, RefusedRecord)]
     return [
         (
             str(model._meta.verbose_name_plural),
@@ -52,6 +55,12 @@ def _get_changelist_links(site: AdminSite, request: HttpRequest) -> list[tuple[s
         for model in models
         if site.get_model_admin(model).has_view_permission(request)
     ]
+
+
+def _uses_topics() -> bool:
+    """Return whether topic subscriptions are enabled, or any are still stored."""
+    settings = conf.current()
+    return bool(settings.TOPIC_SOURCES) or TopicSubscription.objects.using(settings.DATABASE).exists()
 
 
 def _build_metrics_context(context: RequestContext, overview: Overview) -> dict[str, Any]:

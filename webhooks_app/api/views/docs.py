@@ -131,5 +131,5 @@ def _document(types: EventTypes, *, has_mount_path: bool) -> dict[str, Any]:
 @cache
 def get_template_engine() -> DjangoTemplates:
     """Return a separate template engine, because the project may have none or use only Jinja2."""
-    folders = [_PACKAGE_DIRECTORY / "templates", str(files("drf_spectacular") / "templates")]
+    folders = [_PACKAGE_DIRECTORY / "templates"]
     return DjangoTemplates({"NAME": "webhooks_app", "DIRS": folders, "APP_DIRS": False, "OPTIONS": {}})

@@ -8,9 +8,8 @@ from django.db import connections, transaction
 from scripts.services import Postgres
 from tests.support.databases import ALIAS, reached
 from tests.support.plugins.servers import private
-from webhooks_app.db import client_timeouts
-from webhooks_app.db.client_timeouts import atomic_with_client_timeouts
-from webhooks_app.db.transactions import run_transaction
+from webhooks_app.db import transactions
+from webhooks_app.db.transactions import atomic_with_client_timeouts, run_transaction
 
 pytestmark = [pytest.mark.pg, pytest.mark.slow]
 
@@ -26,7 +25,7 @@ def server():
 
 @pytest.fixture(autouse=True)
 def database(server, django_db_blocker, monkeypatch):
-    monkeypatch.setattr(client_timeouts, "_tcp_timeout_support", {})
+    monkeypatch.setattr(transactions, "_tcp_timeout_support", {})
     server.log.write_text("")
     with django_db_blocker.unblock(), reached(server.url, USER="app") as database:
         yield database
@@ -75,7 +74,7 @@ def test_transaction_of_the_project_keeps_its_settings(database, read):
 @pytest.mark.parametrize("setting", ["unknown_setting", "deadlock_timeout", "checkpoint_timeout"])
 def test_rejected_setting_is_tried_once(server, database, monkeypatch, caplog, read, setting):
     """These settings are unknown, reserved for superusers, and fixed for all sessions."""
-    monkeypatch.setattr(client_timeouts, "TCP_TIMEOUT_SETTING", setting)
+    monkeypatch.setattr(transactions, "TCP_TIMEOUT_SETTING", setting)
     caplog.set_level(logging.INFO, "webhooks_app")
     for _ in range(3):
         assert read() == ("10s", "77000")

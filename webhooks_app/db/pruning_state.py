@@ -10,7 +10,7 @@ from django.db.models import F, QuerySet
 
 from ..models import PipelineLock
 from . import transactions
-from .client_timeouts import atomic_with_client_timeouts
+from .transactions import atomic_with_client_timeouts
 
 # The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. Earlier releases
 # also create it in their first run.

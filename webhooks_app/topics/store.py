@@ -16,9 +16,8 @@ from ..core.ids import parse_id, topic_event_id
 from ..core.json.strict_json import loads
 from ..core.text.untrusted import escape_unprintable
 from ..core.validation import InvalidValue
-from ..db.client_timeouts import atomic_with_client_timeouts
 from ..db.drivers import sqlstate
-from ..db.transactions import db_now, open_cursor
+from ..db.transactions import atomic_with_client_timeouts, db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import OutboxEntry, RefusedRecord, TopicSubscription

@@ -13,9 +13,14 @@ from django.db.models.functions import Coalesce
 from ...conf import current
 from ...core.retries.retry import backoff
 from ...db import transactions
-from ...db.client_timeouts import atomic_with_client_timeouts
 from ...db.reconnect import close_broken_connections
-from ...db.transactions import Tx, close_if_broken, is_transient_error, run_transaction
+from ...db.transactions import (
+    Tx,
+    atomic_with_client_timeouts,
+    close_if_broken,
+    is_transient_error,
+    run_transaction,
+)
 from ...models import Job
 from ...pipeline import publisher
 from ...tenancy import is_tenancy_backend_error

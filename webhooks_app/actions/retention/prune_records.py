@@ -6,8 +6,8 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 
 from ... import conf
-from ...db.client_timeouts import atomic_with_client_timeouts
 from ...db.outbox import prune_entries
+from ...db.transactions import atomic_with_client_timeouts
 from ...models import (
     ApiKey,
     AuditEntry,
@@ -165,9 +165,9 @@ def _delete_in_batches(
 ) -> Batches:
     # Leases wait for a locked bucket. No delivery waits for the other rows, and a receiver of Django's
     # deletion signals may take long to archive them.
-    atomic = atomic_with_client_timeouts if rows.model is RateBucket else transaction.atomic
+    is_shared = rows.model is RateBucket
     while True:
-        with atomic(run.alias):
+        with atomic_with_client_timeouts(run.alias) if is_shared else transaction.atomic(using=run.alias):
             chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
             keys = list(chunk.values_list("pk", flat=True)[: run.batch])
             run.counts[counter_name] += rows.filter(pk__in=keys).delete()[0]

@@ -18,10 +18,10 @@ from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
 from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.states import EXPIRED, PENDING
-from ...db.client_timeouts import atomic_with_client_timeouts
 from ...db.keyset import build_after_filter
 from ...db.outbox import prune_entries
 from ...db.pruning_state import CHECKPOINT_LOCK, record_failure
+from ...db.transactions import atomic_with_client_timeouts
 from ...models import (
     Attempt,
     Delivery,

@@ -22,7 +22,7 @@ from ...conf import current
 from ...core.monitoring import alerts
 from ...core.monitoring.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
 from ...db import transactions
-from ...db.client_timeouts import atomic_with_client_timeouts
+from ...db.transactions import atomic_with_client_timeouts
 from ...models import Alert, PipelineLock
 from ...pipeline.record.outages import are_failures_excused, has_proxy_failed_since, load_period
 from ..overview import DAY

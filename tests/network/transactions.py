@@ -6,6 +6,7 @@ Each function in `TRANSACTIONS` creates work for a new tenant, and returns it as
 import json
 from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 from typing import NamedTuple
 from uuid import uuid4
 
@@ -19,12 +20,14 @@ from webhooks_app.actions.deliveries.pull import acknowledge, pull_messages
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.actions.jobs import runner
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.actions.retention import prune_records, prune_rows
+from webhooks_app.actions.retention import prune_records, prune_rows, statistics
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.db import pruning_state
 from webhooks_app.db.locks import SWEEP_LOCK
+from webhooks_app.db.transactions import run_transaction
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import (
+    DeferredPoll,
     Delivery,
     Endpoint,
     Event,
@@ -33,13 +36,19 @@ from webhooks_app.models import (
     PipelineLock,
     RateBucket,
     TopicSubscription,
+    Total,
 )
 from webhooks_app.ops.alerts import sending
+from webhooks_app.ops.outages import track_outage
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.record.outages import RESPONSE_MARK
 from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.scheduling.deferred_polls import apply_deferred_polls
+from webhooks_app.pipeline.sending import manual
 from webhooks_app.pipeline.sending.in_flight import prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache, post
+from webhooks_app.pipeline.statistics.totals import update_totals
 from webhooks_app.tenancy import load_retention
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.store import store_records
@@ -129,6 +138,37 @@ def sweep(site, tenant):
     return Work(lambda: run_sweep(ALIAS), PipelineLock.objects.filter(name=SWEEP_LOCK, value=0))
 
 
+def deferred_poll(site, tenant):
+    DeferredPoll.objects.create(endpoint_id=_add_endpoint(site, tenant).pk, due_at=timezone.now())
+    return Work(lambda: apply_deferred_polls(ALIAS), DeferredPoll.objects.all())
+
+
+def resend_claim(site, tenant):
+    _add_endpoint(site, tenant)
+    first = _queue_deliveries(site, tenant).earliest("pk")
+    claim = partial(manual._claim_delivery, delivery_id=first.pk)
+    return Work(lambda: run_transaction(ALIAS, claim), Delivery.objects.filter(pk=first.pk, lease_token=None))
+
+
+def totals(site, tenant):
+    Total.objects.update(count=0)
+    return Work(lambda: update_totals(ALIAS), Total.objects.filter(name="until", count=0))
+
+
+def outage_tracking(site, tenant):
+    _add_endpoint(site, tenant)
+    mark = PipelineLock.objects.filter(name=RESPONSE_MARK)
+    mark.update(value=0)
+    return Work(lambda: track_outage(ALIAS), mark.filter(value=0))
+
+
+def merging_of_statistics(site, tenant):
+    progress = PipelineLock.objects.filter(name=statistics.MERGE_LOCK)
+    progress.update(value=0)
+    merge = partial(statistics._merge_minute, minute=timezone.now().replace(minute=1))
+    return Work(lambda: run_transaction(ALIAS, merge), progress.filter(value=0))
+
+
 def _run_job(job):
     return Work(
         lambda: runner.run_until_finished(job), Job.objects.filter(pk=job.pk).exclude(state="succeeded")
@@ -148,7 +188,7 @@ def recovery_job(site, tenant):
 
 
 def broadcast_job(site, tenant):
-    Delivery.objects.all().delete()  # Pending deliveries would reduce the size of the batch.
+    Endpoint.objects.update(deleted_at=timezone.now())  # Each run must have the same batch.
     site.add_endpoints([f"{tenant}-{number}" for number in range(EVENTS)], filter=FILTER, channels=[tenant])
     with transaction.atomic(using=ALIAS):
         job_id = broadcast("order.paid", DATA, channels=[tenant]).job_id
@@ -215,6 +255,11 @@ TRANSACTIONS = (
     pull,
     acknowledgment,
     sweep,
+    deferred_poll,
+    resend_claim,
+    totals,
+    outage_tracking,
+    merging_of_statistics,
     job_claim,
     recovery_job,
     broadcast_job,

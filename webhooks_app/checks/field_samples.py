@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 from uuid import UUID
 
 from django.core.validators import MaxLengthValidator, validate_slug, validate_unicode_slug
@@ -47,14 +47,14 @@ def list_samples(field: ModelField) -> list[Sample]:
     if isinstance(field, models.ForeignKey):
         # Django's own checks report a relation to an unknown model.
         return [] if isinstance(field.related_model, str) else list_samples(field.target_field)
-    if isinstance(field, models.GeneratedField):
+    if isinstance(field, models.GeneratedField) and field.output_field is not None:
         return list_samples(field.output_field)
-    if isinstance(field, models.FileField):
-        return [Sample(field.attr_class(None, field, "x"), "is a file")]
-    if isinstance(field, models.CompositePrimaryKey):
-        return [Sample((1,) * len(field.field_names), "is a composite key")]
     if _has_custom_values(field):
         return []
+    if isinstance(field, models.FileField):
+        return [Sample(field.attr_class(cast("Any", None), field, "x"), "is a file")]
+    if isinstance(field, models.CompositePrimaryKey):
+        return [Sample((1,) * len(field.field_names), "is a composite key")]
     return list(_generate_samples(field))
 
 

@@ -225,7 +225,8 @@ def _build_field_example(field: Any) -> str | timedelta | None:
     """Return an example for a field whose schema does not describe the format of its strings."""
     if isinstance(field, serializers.DurationField):
         limits = [limit for limit in (field.min_value, field.max_value) if isinstance(limit, timedelta)]
-        return field.to_representation(limits[0] if limits else _EXAMPLE_DURATION)
+        example: str | timedelta = field.to_representation(limits[0] if limits else _EXAMPLE_DURATION)
+        return example
     if isinstance(field, serializers.ReadOnlyField):
         steps = _follow_source(field)
         return _EXAMPLE_DURATION if steps and isinstance(steps[-1], models.DurationField) else None

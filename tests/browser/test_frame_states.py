@@ -320,7 +320,7 @@ def test_theme_can_change_without_a_new_link(shop):
     expect(shop.portal.locator("html")).to_have_css("background-color", BLACK)
     shop.portal.get_by_role("link", name="Security").click()
     shop.shows("Security")
-    assert shop.frame.evaluate("firstColors") == [BLACK, "#3a4fc4"]
+    assert shop.frame.evaluate("firstColors") == [BLACK, "rgb(58, 79, 196)"]
 
 
 def test_copy_of_the_base_template_of_0_3_0_has_the_same_states(shop, settings):

@@ -98,6 +98,9 @@ def define_child(name):
 CHILDREN = {name: define_child(name) for name in ("big_integer", "uuid", "slug", "char128", "date")}
 LongKeyChild = define_child("char129")
 Slugged = define_model("slugged", slug=AutomaticSlugField(blank=True))
+Paired = define_model(
+    "paired", pk=models.CompositePrimaryKey("a", "b"), a=models.IntegerField(), b=models.IntegerField()
+)
 Stamped = define_model(
     "stamped",
     created=models.DateTimeField(auto_now_add=True),
@@ -228,6 +231,7 @@ def test_blank_id_fails_and_the_error_names_its_source(tables, options, path, so
         (MODELS["json"], {"tenant": "value.account"}, 'has no attribute "account"'),
         (MODELS["blank"], {"tenant": "value"}, "Valid_blank.value is blank"),
         (MODELS["text"], {"subject": "value", "condition": bool}, "is too long"),
+        (Paired, {"subject": "pk"}, "is a composite key"),
         (LongKeyChild, {"owner": "parent"}, "has a primary key that is too long"),
         (Stamped, {"occurred_at": "modified"}, "is in the past"),
         (Stamped, {"occurred_at": "created", "events": {"updated": "updated"}}, "is in the past"),

@@ -5,7 +5,8 @@ This module has no rules for values. It passes a field's extreme values to the v
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from inspect import isfunction, ismethod, isroutine
+from inspect import isroutine
+from types import FunctionType, MethodType
 from typing import Any, Final
 
 from django.db import models
@@ -50,13 +51,11 @@ class PathCheck:
     def _follow(self, model: type[models.Model], names: Sequence[str]) -> Iterator[_Problem]:
         name, *rest = names
         label = f"{model.__name__}.{name}"
-        if not hasattr(model, name):
-            yield self._describe_missing(model.__name__, name)
-            return
         field = _find_field(model, name)
         if field is None:
-            attribute = getattr(model, name)
-            if isfunction(attribute) or ismethod(attribute):
+            if not hasattr(model, name):
+                yield self._describe_missing(model.__name__, name)
+            elif isinstance(getattr(model, name), FunctionType | MethodType):
                 yield self._describe_unusable(label, "method")
             return
         if field.many_to_many or field.one_to_many:

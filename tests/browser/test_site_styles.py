@@ -168,6 +168,23 @@ def test_scheme_suits_what_is_behind_the_portal_on_a_dark_page(page, open_site, 
     expect(page.get_by_role("heading", level=1)).to_have_css("color", color)
 
 
+@pytest.mark.parametrize(
+    "rules",
+    [
+        pytest.param("body { color: #888 }", id="gray text"),
+        pytest.param("body { color: #858796; background: linear-gradient(#fff, #eee) }", id="gradient"),
+        pytest.param("body { background: #17a2b8 }", id="saturated background"),
+        pytest.param("body { background: #111; --wh-fg: #222 }", id="theme with only a text color"),
+        pytest.param("body { background: #111; --wh-bg: #fff }", id="theme with only a background"),
+    ],
+)
+def test_light_scheme_stays_where_the_dark_one_has_less_contrast(page, open_site, rules):
+    open_site(Site())
+    page.add_style_tag(content=rules)
+    page.evaluate("new Promise(requestAnimationFrame)")
+    expect(page.get_by_label("Endpoint URL")).not_to_have_css("color-scheme", "dark")
+
+
 def test_dark_attribute_on_a_page_that_stays_white_is_ignored(page, open_site):
     open_site(Site(dark_switch=DARK_THEME), "dark-switch")
     page.evaluate("new Promise(requestAnimationFrame)")

@@ -3,6 +3,10 @@
 (() => {
   const PARTS = "body:not(.wh) :is(.wh-navigation, .wh-content)";
   const MIDPOINT = 128;
+  // Above this luminance, dark text has more contrast than light text.
+  const LIGHT_LUMINANCE = 0.19;
+  // Light sites also use gray text, up to about #999.
+  const LIGHT_TEXT_LUMINANCE = 0.35;
   let canvas;
   let isScheduled = false;
 
@@ -22,13 +26,29 @@
     return channels.slice(4).some((value) => value > 2) ? null : channels.slice(0, 4);
   }
 
-  const isLight = ([red, green, blue]) => 0.299 * red + 0.587 * green + 0.114 * blue >= MIDPOINT;
+  function getLuminance(color) {
+    const [red, green, blue] = Array.from(color, (channel) => (channel / 255) ** 2.2);
+    return 0.2126 * red + 0.7152 * green + 0.0722 * blue;
+  }
+
+  const isLight = (color) => getLuminance(color) >= LIGHT_LUMINANCE;
+
+  // If a theme sets only the text color or only the background, the other one must contrast with it.
+  function findThemeScheme(part) {
+    const style = getComputedStyle(part);
+    const isFixed = (name) => !style.getPropertyValue(name).includes("light-dark(");
+    const hasFixedText = isFixed("--wh-fg");
+    if (hasFixedText === isFixed("--wh-bg")) return "";
+    const color = parseColor(hasFixedText ? style.color : style.getPropertyValue("--wh-bg"));
+    if (!color || color[3] < MIDPOINT) return "";
+    return isLight(color) === hasFixedText ? "dark" : "light";
+  }
 
   // Returns "light", "dark", or "" to keep the scheme that the page declares.
   function findScheme(part) {
     const text = parseColor(getComputedStyle(part.parentElement).color);
     if (!text) return "";
-    const hasLightText = isLight(text);
+    const hasLightText = getLuminance(text) >= LIGHT_TEXT_LUMINANCE;
     for (let element = part; element; element = element.parentElement) {
       const style = getComputedStyle(element);
       const background = parseColor(style.backgroundColor);
@@ -40,13 +60,14 @@
       return isLight(background) ? "light" : "dark";
     }
     // The browser's default background has no computed color either.
-    return hasLightText ? "dark" : "light";
+    if (hasLightText) return "dark";
+    return isLight(text) ? "" : "light";
   }
 
   function update() {
     isScheduled = false;
     for (const part of document.querySelectorAll(PARTS)) {
-      const scheme = findScheme(part);
+      const scheme = findThemeScheme(part) || findScheme(part);
       if (part.dataset.whScheme !== scheme) part.dataset.whScheme = scheme;
     }
   }

@@ -52,6 +52,10 @@ def test_burst_needs_one_connection(server, send_burst):
     assert (send_burst(), len(server.requests), server.connections) == (BURST, BURST, 1)
 
 
+def test_large_uploads_do_not_share_one_flow_control_window(server, send_burst):
+    assert (send_burst(6, body=bytes(250_000)), server.connections) == (6, 5)
+
+
 @pytest.mark.long
 def test_hanging_handshake_fails_only_its_own_request(server, send_burst):
     numbers = itertools.count()
@@ -78,4 +82,4 @@ def test_host_that_returns_to_http1_gets_concurrent_handshakes(server, send_burs
     server.behaviour = answers_once(OK)
     assert (send_burst(), len(server.requests)) == (BURST, BURST)
     monkeypatch.setattr(curl, "MAX_HANDSHAKE_WAIT_SECONDS", 60)
-    assert send_burst(BURST - 1, connect_timeout=60, total_timeout=60) == BURST - 1
+    assert send_burst(BURST - 1, connect_timeout=60, total_timeout=300) == BURST - 1

@@ -48,9 +48,12 @@ _EPOLL_MASKS: Final = {
     pycurl.POLL_INOUT: select.EPOLLIN | select.EPOLLOUT,
 }
 _MAX_REMEMBERED_HOSTS: Final = 4_096
-# A request waits this long to share another request's handshake, or for half of a shorter timeout. It then
-# opens its own connection, because that handshake may hang, or the host may no longer support HTTP/2.
+# A request waits at most this long to share another request's handshake. It then opens its own connection,
+# because that handshake may hang, or the host may no longer support HTTP/2.
 MAX_HANDSHAKE_WAIT_SECONDS = 2.0
+# Requests do not wait while a host's open bodies exceed this size. Some servers, such as Node.js, accept only
+# 64 KiB per round trip on each connection.
+MAX_SHARED_BODY_BYTES: Final = 524_288
 # The maximum number of epoll events on a socket during one response or handshake. Every event costs CPU time,
 # even if it carries little data.
 MAX_SOCKET_EVENTS: Final = 1_024
@@ -65,6 +68,11 @@ SocketOrigin: TypeAlias = tuple[Transfer, int, HostState]
 # itself. A host's connection count can then be too high. The only effect is that the DNS lookup is delayed
 # until libcurl asks for a new socket.
 USE_CLOSE_CALLBACK = tuple(map(int, re.findall(r"\d+", pycurl.version.split()[0]))) >= (7, 49, 1)
+
+
+def _get_handshake_wait(request: Request) -> float:
+    """Return how long a request may wait. Most of its timeout must remain for the receiver."""
+    return min(MAX_HANDSHAKE_WAIT_SECONDS, request.connect_timeout / 2, request.total_timeout / 10)
 
 
 def _remember_host(hosts: dict[tuple[str, int], None], origin: tuple[str, int]) -> None:
@@ -326,6 +334,7 @@ class Loop:
         """Pass a request to libcurl, which reuses a connection or connects to the validated addresses."""
         host = self._get_host(transfer)
         transfer.may_share_handshake &= (transfer.target.host, transfer.target.port) in self._http2_hosts
+        transfer.may_share_handshake &= host.body_bytes + len(transfer.request.body) <= MAX_SHARED_BODY_BYTES
         try:
             transfer.configure_handle()
         except (pycurl.error, ValueError):  # An invalid request must not stop the loop.
@@ -338,8 +347,7 @@ class Loop:
         transfer.is_added = True
         self._multi.add_handle(transfer.handle)
         if transfer.may_share_handshake:
-            timeout = min(transfer.request.connect_timeout, transfer.request.total_timeout)
-            self._handshake_waits.add(transfer, monotonic() + min(MAX_HANDSHAKE_WAIT_SECONDS, timeout / 2))
+            self._handshake_waits.add(transfer, monotonic() + _get_handshake_wait(transfer.request))
 
     def _end_handshake_waits(self, now: float) -> None:
         """Restart the requests that still wait for another request's connection."""

@@ -19,8 +19,8 @@ HOST = "hooks.partner.example"
 RATE = {"per_second": 1, "burst": 3}
 
 
-def add_backlog(tenant, count, host=HOST):
-    endpoint = EndpointFactory(tenant_id=tenant, url=f"https://{host}/{tenant}", state__window=100)
+def add_backlog(tenant, count, host=HOST, **values):
+    endpoint = EndpointFactory(tenant_id=tenant, url=f"https://{host}/{tenant}", state__window=100, **values)
     waiting(endpoint, count)
     return endpoint
 
@@ -104,3 +104,9 @@ def test_invalid_entry_is_named(settings, rates, message):
     settings.WEBHOOKS = {"RATE_LIMITS_BY_HOST": rates}
     _, [problem] = conf.load()
     assert message in problem.message
+
+
+def test_ordered_backlogs_do_not_take_a_whole_round(configure):
+    configure(RATE_LIMITS_BY_HOST={HOST: {"per_second": 1, "burst": 6}})
+    endpoints = [add_backlog(tenant, 8, ordering="fifo", state__latency_ms=10) for tenant in "abc"]
+    assert list(claimed(claim(*endpoints)).values()) == [2, 2, 2]

@@ -23,8 +23,9 @@ from .finding import Finding, warning
 SUBJECT: Final = "shared hosts"
 MAX_LISTED_HOSTS: Final = 5
 _FIX: Final = (
-    "If its server is overloaded, set or lower its rate in RATE_LIMITS_BY_HOST. Your NAT gateway may also be "
-    'out of ports. See "Many tenants at one host" in docs/howto/slow-receivers.md.'
+    "Its server may be down or overloaded, or your NAT gateway may be out of ports. For an overloaded "
+    'server, set or lower its rate in RATE_LIMITS_BY_HOST. See "Many tenants at one host" in '
+    "docs/howto/slow-receivers.md."
 )
 
 

@@ -286,6 +286,8 @@ def _apply_limits(
     remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk_slots, capacity.copy()
     remaining_bytes = MAX_LEASE_BYTES
     rate_limited: set[int] = set()
+    # Without its share as a limit, the long send group of an ordered endpoint would take a whole round.
+    shares = buckets.divide_rounds({group[0].endpoint_id for group in wanted})
     for wanted_group in wanted:
         endpoint_id = wanted_group[0].endpoint_id
         if remaining <= 0 or endpoint_id in rate_limited:
@@ -304,7 +306,8 @@ def _apply_limits(
         if is_bulk and bulk_slots <= 0:
             choice.waits.setdefault(endpoint_id, BULK_DELAY_SECONDS)
             continue
-        requested = group if endpoint.atomic_batches else group[:remaining]
+        max_size = min(remaining, shares.get(endpoint_id, remaining))
+        requested = group if endpoint.atomic_batches else group[:max_size]
         request_count = endpoint.count_requests(len(requested))
         tokens = buckets.take(endpoint_id, request_count) if buckets else request_count
         granted = requested if tokens == request_count else requested[:tokens]

@@ -139,6 +139,15 @@ class Buckets:
             bucket.taken += taken
         return taken
 
+    def divide_rounds(self, endpoint_ids: Collection[int]) -> dict[int, int]:
+        """Return an equal share of the tokens for each of these endpoints whose host has its own rate."""
+        shares: dict[int, int] = {}
+        for key, bucket in self.shared.items():
+            if bucket.has_rounds:
+                members = [member for member in endpoint_ids if key in self.keys.get(member, ())]
+                shares |= {member: max(1, bucket.tokens_left // len(members)) for member in members}
+        return shares
+
     def refund(self, endpoint_id: int, count: int) -> None:
         """Return the tokens of deliveries that are not claimed after all."""
         for bucket in self._get_all(endpoint_id):

@@ -70,7 +70,6 @@ def test_worker_returns_when_an_error_is_corrected(stage, project, command):
     package = project.folder / "added"
     package.mkdir()
     (package / "module.py").write_text("def broken(:")
-    (package / "__init__.py").touch()
     wait_for_message(stage, command, WAITING, 2)
     assert command.said("SyntaxError")
     events = stage.emit()

@@ -11,9 +11,11 @@ import sysconfig
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
+from django.conf import settings
 from django.utils import autoreload
 
 CHILD_VARIABLE: Final = "WEBHOOKS_RELOADER_CHILD"
@@ -26,6 +28,8 @@ class _ProjectReloader(autoreload.StatReloader):
 
     def __init__(self) -> None:
         super().__init__()
+        with suppress(Exception):  # The child reports the error.
+            import_module(settings.ROOT_URLCONF)
         libraries = [sysconfig.get_path("stdlib"), site.getusersitepackages(), *site.getsitepackages()]
         library_folders = {Path(library).resolve() for library in libraries}
         folders = {path.parent for path in autoreload.iter_all_python_module_files()}
@@ -41,12 +45,12 @@ class _ProjectReloader(autoreload.StatReloader):
             yield from self._find_modules(folder)
 
     def _find_modules(self, folder: Path) -> Iterator[Path]:
-        # Only packages are searched, because a project's folder can also contain its uploads.
+        # Only folders with code are searched, because a project's folder can also contain its uploads.
         with suppress(OSError):  # Switching branches can remove the folder.
             yield from folder.glob("[!.]*.py")
-            for marker in folder.glob("*/__init__.py"):
-                if marker.parent not in self._project_folders:
-                    yield from self._find_modules(marker.parent)
+            subfolders = {module.parent for module in folder.glob("[!.]*/*.py")}
+            for subfolder in subfolders - self._project_folders:
+                yield from self._find_modules(subfolder)
 
     def find_change(self) -> Path | None:
         """Return a file that was changed, added or removed since the last call, and needs a restart."""

@@ -67,3 +67,17 @@ def test_turbo_loads_a_new_document_to_leave_and_enter_the_portal(open_portal):
     page = open_portal(read_package(TURBO))
     load_page_with(page, "link", "Home", "Shop")
     load_page_with(page, "link", "Webhooks", "Endpoints")
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["", 'document.forms[0]?.addEventListener("submit", (event) => { event.submitter.disabled = true; });'],
+    ids=["enabled", "disabled"],
+)
+def test_pressed_button_is_submitted_once(open_portal, scene, script):
+    page = open_portal(script)
+    page.goto("/portal/add/")
+    fill_endpoint_form(page, scene)
+    with page.expect_request(lambda request: request.is_navigation_request()) as submission:
+        page.get_by_role("button", name="Check", exact=True).click()
+    assert submission.value.post_data.split("&").count("check=1") == 1

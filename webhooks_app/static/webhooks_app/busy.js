@@ -13,3 +13,15 @@ document.addEventListener("submit", (event) => {
   addEventListener("pageshow", reset, { once: true }); // The user has come back with the Back button.
   setTimeout(reset, 70000); // The user has stopped the request.
 });
+
+// Some sites disable the pressed button to prevent a second click. The browser then omits the button's value,
+// without which "Check" would add the endpoint and a recovery could not be confirmed.
+document.addEventListener("submit", ({ target: form, submitter }) => {
+  if (!submitter?.name || !form.closest(".wh")) return;
+  const { name, value } = submitter;
+  const restoreValue = ({ formData }) => {
+    if (!formData.getAll(name).includes(value)) formData.append(name, value);
+  };
+  form.addEventListener("formdata", restoreValue);
+  setTimeout(() => form.removeEventListener("formdata", restoreValue));
+}, { capture: true });

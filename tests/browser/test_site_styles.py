@@ -14,6 +14,7 @@ from tests.browser.site_styles import CELLS, DARK_THEME, SITES, Site, set_mode, 
 from tests.portal.layouts import GUIDE
 from tests.support.manual import find_example
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import event_types
 from webhooks_app.models import Delivery
 
 __all__ = ["catalog"]
@@ -211,3 +212,16 @@ def test_theme_and_enlarged_text_apply(page, open_site, variables):
     expect(field).to_have_css("color", text)
     expect(button).to_have_css("background-color", accent)
     expect(button).to_have_css("color", on_accent)
+
+
+def test_long_list_of_choices_leaves_room_for_the_name_of_its_field(page, open_site, monkeypatch):
+    monkeypatch.setattr(event_types, "_types", {})
+    choices = ["breast milk", "formula", "fortified breast milk", "solid food"]
+    schema = {"type": "object", "properties": {"category": {"type": "string", "enum": choices}}}
+    event_types.event_type("feeding.created", schema=schema)
+    open_site(Site())
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.goto(f"{HOME}events/?type=feeding.created")
+    name = page.locator("th code", has_text="category").bounding_box()
+    values = page.locator("td.wh-far", has_text="formula").bounding_box()
+    assert name["x"] + name["width"] <= values["x"]

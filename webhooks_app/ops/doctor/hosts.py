@@ -25,7 +25,7 @@ MAX_LISTED_HOSTS: Final = 5
 _FIX: Final = (
     "Its server may be down or overloaded, or your NAT gateway may be out of ports. For an overloaded "
     'server, set or lower its rate in RATE_LIMITS_BY_HOST. See "Many tenants at one host" in '
-    "docs/howto/slow-receivers.md."
+    "the manual."
 )
 
 

@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from tests.support.pipeline.driving import committed
 from webhooks_app import emit
+from webhooks_app.db import optional_queries
 from webhooks_app.models import Event, PipelineLock
 from webhooks_app.ops.doctor import flow, lock_holders
 
@@ -85,7 +86,9 @@ def test_holder_of_unknown_age_is_added_to_the_usual_advice():
         assert USUAL_ADVICE in get_advice()
 
 
-def test_check_works_without_access_to_the_sessions():
+def test_check_works_without_access_to_the_sessions(caplog):
+    optional_queries._logged.clear()
     with hold_lock(), as_other_role("REVOKE SELECT ON pg_locks, pg_stat_activity FROM PUBLIC"):
         assert "fan-out lock" not in get_advice()
         assert USUAL_ADVICE in get_advice()
+    assert caplog.text.count("rejects the query to find the holder of a lock") == 1

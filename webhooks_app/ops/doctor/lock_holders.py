@@ -8,6 +8,7 @@ from django.db import Error, connections
 
 from ...core.text.untrusted import sanitize_name
 from ...db import transactions
+from ...db.optional_queries import is_rejection, log_rejection
 
 logger = logging.getLogger("webhooks_app.alerts")
 
@@ -45,8 +46,13 @@ def find_lock_holder(alias: str, lock_name: str) -> LockHolder | None:
         with transactions.statement_timeout(alias, TIMEOUT_SECONDS), transactions.open_cursor(alias) as tx:
             tx.execute(_LOCK_HOLDER_SQL, {"name": lock_name})
             row = tx.fetchone()
-    except (Error, transactions.StatementTimeout) as error:  # Some providers revoke access to the view.
-        logger.debug("Could not look for a lock's holder in database %s (%s).", alias, type(error).__name__)
+    except (Error, transactions.StatementTimeout) as error:
+        if is_rejection(error):
+            log_rejection(alias, "find the holder of a lock", error)
+        else:
+            logger.info(
+                "Could not look for a lock's holder in database %s (%s).", alias, type(error).__name__
+            )
         return None
     return LockHolder(*row) if row else None
 

@@ -47,8 +47,16 @@ def test_rate_limit_is_raised(run_example):
 
 @pytest.mark.django_db(transaction=True)
 def test_minimum_raises_the_limit_immediately(run_example):
-    run_example("reference/limits.md", "min_in_flight").allow_thirty_requests(EndpointFactory())
+    run_example("howto/slow-receivers.md", "min_in_flight").allow_thirty_requests(EndpointFactory())
     assert EndpointState.objects.get().window == 30
+
+
+@pytest.mark.django_db(transaction=True)
+def test_maximum_is_lowered(run_example):
+    endpoint = EndpointFactory()
+    run_example("howto/slow-receivers.md", "max_in_flight").allow_two_requests(endpoint)
+    endpoint.refresh_from_db()
+    assert endpoint.max_in_flight == 2
 
 
 def test_host_gets_its_own_rate(run_example):

@@ -169,7 +169,7 @@ ROWS = {
         Cell(16, "1.5", variant="rejects_500", min_in_flight=30),
         Cell(2, "3", min_in_flight=30),
     ],
-    # These cells can miss the targets of their rows. docs/reference/limits.md states each limit.
+    # These cells can miss the targets of their rows. docs/howto/slow-receivers.md states each limit.
     "limit": [
         Cell(1, "0.1,3"),
         Cell(1, "0.1,0.1,0.1,0.1,3"),

@@ -46,6 +46,6 @@ def test_missing_locale_fails_the_part(
 def test_workflow_and_manual_name_the_tested_versions() -> None:
     (oldest, _), (newest, _) = postgresql.SERVERS
     assert f"postgresql-{oldest} postgresql-{newest}" in (ROOT / ".github/workflows/ci.yml").read_text()
-    limits = (ROOT / "docs/reference/limits.md").read_text()
-    assert f"PostgreSQL {oldest} or later" in limits
-    assert f"tested on PostgreSQL {oldest}, 15 and {newest}." in limits
+    page = (ROOT / "docs/reference/supported-systems.md").read_text()
+    assert f"PostgreSQL {oldest} or later" in page
+    assert f"also run on PostgreSQL {oldest} and {newest}." in page

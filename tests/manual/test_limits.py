@@ -34,9 +34,10 @@ def count_requests(endpoint_count, *, is_slow):
 
 def test_shares_of_a_process():
     assert f"three quarters,** or {count_requests(1, is_slow=False)} requests" in PAGE
-    one, two, eight = (count_requests(count, is_slow=True) for count in (1, 2, 8))
-    assert f"can have {one} open requests" in PAGE
-    assert f"each gets about {two}, and if eight do, each gets about {eight}." in PAGE
+
+
+def test_slow_endpoints_make_room_for_each_other():
+    assert [count_requests(count, is_slow=True) for count in (1, 2, 8)] == [87, 33, 7]
 
 
 def test_rate_limit_is_raised(run_example):

@@ -353,7 +353,7 @@ def test_results_get_their_turn_at_a_row_that_is_never_free(receiver: Receiver, 
 
 
 def test_documented_statement_finds_all_deliveries(receiver: Receiver):
-    page = (Path(__file__).parents[2] / "docs/explanation/design.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/howto/operate.md").read_text()
     waiting(EndpointFactory(), 2)
     EndpointState.objects.update(due_at=None, next_at=None)
     with connection.cursor() as cursor:

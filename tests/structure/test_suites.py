@@ -119,17 +119,17 @@ def test_workflow_runs_every_part():
 
 
 def read_table(heading):
-    """Return the names in each cell of the table in `CONTRIBUTING.md` whose first column has this heading."""
-    text = (ROOT / "CONTRIBUTING.md").read_text()
+    """Return the names in each cell of the table on the release page whose first column has this heading."""
+    text = (ROOT / "docs/howto/release.md").read_text()
     rows = text[text.index(f"| {heading} |") :].partition("\n\n")[0].splitlines()[2:]
     return [[re.findall("`(.+?)`", cell) for cell in row.strip("|").split("|")] for row in rows]
 
 
-def test_contributing_describes_every_part():
+def test_release_page_describes_every_part():
     assert [name for names, *_ in read_table("Part") for name in names] == list(release_check.COMMANDS)
 
 
-def test_contributing_names_the_parts_for_every_package():
+def test_release_page_names_the_parts_for_every_package():
     rows = read_table("After a change to")
     changed = {name for names, _ in rows for name in names}
     assert {f"{package}/" for package in PACKAGES} <= changed

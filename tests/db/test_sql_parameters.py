@@ -8,7 +8,7 @@ from django.db import connections
 
 from tests.support.pipeline.driving import ALIAS, committed, waiting
 from tests.support.pipeline.factories import EndpointFactory
-from webhooks_app.db.dialect import Fragment
+from webhooks_app.db.dialect import Fragment, get_dialect
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery
 from webhooks_app.worker.process import dedicate_connection
@@ -64,3 +64,13 @@ def test_query_runs_for_each_combination_of_keys(run):
     rows = run(lambda tx: tx.query_for_each(query, {"limit": 1}, firsts, ({"number": "int"}, [(1,), (2,)])))
     assert sorted(rows) == [(1, "a"), (1, 'b"'), (2, "a"), (2, 'b"')]
     assert run(lambda tx: tx.query_for_each(query, {"limit": 1}, firsts, ({"number": "int"}, []))) == []
+
+
+@pytest.mark.parametrize("params", [(), {}])
+def test_indented_statement_starts_with_its_first_word(params):
+    assert get_dialect(connections[ALIAS]).bind("\n    SELECT 1", params).sql == "SELECT 1"
+
+
+def test_in_can_start_a_line(run):
+    query = f"SELECT word FROM {WORDS} WHERE word\n    IN %(words)s"
+    assert run(lambda tx: list(tx.query(query, {"words": {"a"}}))) == [("a",)]

@@ -16,7 +16,7 @@ Params: TypeAlias = Mapping[str, Any] | Sequence[Any]
 # Column names with their PostgreSQL types, and the rows.
 Table: TypeAlias = tuple[Mapping[str, str], Sequence[Row]]
 
-_PLACEHOLDER = re.compile(r"(?:([\w.]+) IN )?%\((\w+)\)s")
+_PLACEHOLDER = re.compile(r"(?:([\w.]+)\s+IN\s+)?%\((\w+)\)s")
 _LOOKUP = re.compile(r"\bLOOKUP\(((?:[^()]|\([^()]*\))+)\)")
 
 
@@ -35,7 +35,7 @@ class Fragment(NamedTuple):
 @lru_cache(maxsize=1024)
 def _split(statement: str, lookup_sql: str) -> tuple[str, list[tuple[str | None, str, str]]]:
     """Return the text before the first placeholder, and each one's `IN` column, name and following text."""
-    head, *rest = _PLACEHOLDER.split(_LOOKUP.sub(lookup_sql, statement))
+    head, *rest = _PLACEHOLDER.split(_LOOKUP.sub(lookup_sql, statement.lstrip()))
     return head, list(zip(rest[::3], rest[1::3], rest[2::3], strict=True))
 
 
@@ -71,9 +71,12 @@ class Dialect(ABC):
         integers, which may be empty. To negate it, write `NOT (column IN %(name)s)`.
 
         In a join, `key = LOOKUP(value)` finds each row in the index on `key`, regardless of statistics.
+
+        Leading whitespace is removed, because `db.batching`, proxies and monitoring tools recognize a
+        statement by its first word.
         """
         if isinstance(params, Sequence):
-            return Fragment(statement, self.adapt_values(params))
+            return Fragment(statement.lstrip(), self.adapt_values(params))
         sql, placeholders = _split(statement, self.lookup_sql)
         values: list[Any] = []
         for column, name, text in placeholders:

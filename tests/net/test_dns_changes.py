@@ -14,7 +14,7 @@ from tests.support.net.names import AAAA, CODES, SILENT, A, NameServer, Records,
 from tests.support.net.sending import HOST, request_to
 from tests.support.net.servers import OK, answers_once
 from webhooks_app.core.addresses.ssrf import Rules
-from webhooks_app.net import guard
+from webhooks_app.net import guard, resolver
 from webhooks_app.net.guard import ResolutionError
 
 TIMEOUT_SECONDS = 30.0
@@ -50,7 +50,7 @@ def pass_a_minute(monkeypatch) -> Callable[[], None]:
         offset += 60
 
     monkeypatch.setattr(pycares.Channel, "reinit", record_clearing_thread)
-    monkeypatch.setattr(guard, "monotonic", lambda: time.monotonic() + offset)
+    monkeypatch.setattr(resolver, "monotonic", lambda: time.monotonic() + offset)
     return advance
 
 
@@ -100,7 +100,7 @@ def test_changed_address_is_used_for_sending(dns, pass_a_minute, serve, transpor
 
 def test_open_query_finishes_and_its_late_response_expires(dns, pass_a_minute):
     dns.records[HOST, A] = SILENT
-    lookup = guard._resolver.get().start_lookup(HOST)
+    lookup = resolver._resolver.get().start_lookup(HOST)
     pass_a_minute()
     assert look_up("other.example") == ("127.0.0.1",)
     dns.records[HOST, A] = FIRST

@@ -13,7 +13,7 @@ import pytest
 from tests.support.forking import run_in_child
 from tests.support.net.names import NameServer, name_server
 from webhooks_app.exceptions import OutOfResources
-from webhooks_app.net import guard, sockets
+from webhooks_app.net import guard, resolver, sockets
 from webhooks_app.net.guard import ResolutionError, check_registration
 from webhooks_app.net.request import NetOptions
 
@@ -41,13 +41,13 @@ def test_names_are_absolute(dns):
 
 def test_completed_lookups_are_removed():
     """A lookup's callbacks reference the request, including its secrets."""
-    lookups = guard.Resolver()
+    lookups = resolver.Resolver()
     assert lookups.start_lookup("known").result(TIMEOUT_SECONDS).addresses == ("127.0.0.1",)
     assert lookups._lookups.find("known") is None
 
 
 def test_query_that_cannot_be_sent_does_not_block_later_lookups(monkeypatch):
-    lookups = guard.Resolver()
+    lookups = resolver.Resolver()
     with monkeypatch.context() as patch:
         patch.setattr(pycares.Channel, "getaddrinfo", Mock(side_effect=MemoryError))
         with pytest.raises(MemoryError):
@@ -58,7 +58,7 @@ def test_query_that_cannot_be_sent_does_not_block_later_lookups(monkeypatch):
 @pytest.mark.slow
 def test_queries_and_callbacks_do_not_deadlock():
     """The resolver's thread holds its own lock, which every new query also needs."""
-    lookups = guard.Resolver()
+    lookups = resolver.Resolver()
     with ThreadPoolExecutor(8) as pool:
         questions = pool.map(
             lambda number: lookups.start_lookup(f"n{number}").result(TIMEOUT_SECONDS), range(3_000)
@@ -72,7 +72,7 @@ def test_resolver_startup_failure_is_not_a_dns_error(monkeypatch):
 
     monkeypatch.setattr(pycares, "Channel", refuse)
     with pytest.raises(OutOfResources):
-        guard.Resolver().wait_for("known", TIMEOUT_SECONDS)
+        resolver.Resolver().wait_for("known", TIMEOUT_SECONDS)
 
 
 def test_number_of_addresses_is_limited():
@@ -83,7 +83,7 @@ def test_number_of_addresses_is_limited():
             nodes = [SimpleNamespace(addr=(b"192.0.2.1", 0), ttl=300) for _ in range(4_000)]
             callback(SimpleNamespace(nodes=nodes, cnames=[]), None)
 
-    lookups = guard.Resolver()
+    lookups = resolver.Resolver()
     lookups._channel = Channel()
     assert len(lookups.wait_for("many", TIMEOUT_SECONDS)) == 32
 
@@ -111,7 +111,7 @@ def test_descriptor_exhaustion_is_not_a_dns_error(monkeypatch):
     def refuse(*_):
         raise OSError(errno.EMFILE, "too many open files")
 
-    lookups = guard.Resolver()
+    lookups = resolver.Resolver()
     lookups._channel = Channel()
     with pytest.raises(ResolutionError):
         lookups.wait_for("known", TIMEOUT_SECONDS)
@@ -155,7 +155,7 @@ def test_concurrent_lookups_share_one_query(dns):
     with ThreadPoolExecutor(20) as others:
         waiting = [others.submit(look_up, "silent.example", 0.2) for _ in range(20)]
     assert {type(each.exception()) for each in waiting} == {ResolutionError}
-    assert len(dns.asked) <= guard.MAX_DNS_TRIES
+    assert len(dns.asked) <= resolver.MAX_DNS_TRIES
 
 
 def test_forked_process_has_its_own_resolver():

@@ -7,7 +7,7 @@ from heapq import heappop, heappush
 from math import inf
 from time import monotonic
 
-from .guard import SLOW_LOOKUP_SECONDS, LookupResult, use_known_addresses
+from .resolver import SLOW_LOOKUP_SECONDS, LookupResult, use_known_addresses
 from .transfer import Transfer
 
 

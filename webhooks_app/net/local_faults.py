@@ -30,6 +30,16 @@ def report_local_fault(cause: object) -> OutOfResources:
     return OutOfResources("a problem on the server prevents new connections; see the server's log")
 
 
+def open_datagram_socket(family: int = socket.AF_INET) -> socket.socket:
+    """Open a datagram socket. Raises OutOfResources, or OSError if this machine lacks the address family."""
+    try:
+        return socket.socket(family, socket.SOCK_DGRAM)
+    except OSError as error:
+        if error.errno == errno.EAFNOSUPPORT:
+            raise
+        raise report_local_fault(error) from error
+
+
 def is_resource_error(error: BaseException) -> bool:
     """Return whether an exception means that this machine lacks a resource."""
     return isinstance(error, MemoryError) or (isinstance(error, OSError) and error.errno in RESOURCE_ERRNOS)

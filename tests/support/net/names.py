@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 
 from tests.support.plugins import network
-from webhooks_app.net import guard
+from webhooks_app.net import resolver
 
 A = 1
 SOA = 6
@@ -114,10 +114,10 @@ def name_server() -> Iterator[NameServer]:
     """Make this process use a test DNS server."""
     server = NameServer()
     network.name_servers.append(server.address)
-    guard._resolver.present = None
+    resolver._resolver.present = None
     try:
         yield server
     finally:
         network.name_servers.clear()
-        guard._resolver.present = None
+        resolver._resolver.present = None
         server.close()

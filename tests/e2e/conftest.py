@@ -59,7 +59,7 @@ def forget_process_state() -> None:
     if publisher._publisher.present is not None:
         queue = publisher._publisher.present._queue
         # Otherwise, its thread would keep retrying a failed message during later tests.
-        publisher._publisher.present._queue = publisher.PollQueue()
+        publisher._publisher.present.thread._queue = publisher.PollQueue()
         with contextlib.suppress(AttributeError):
             queue.close()
     publisher.reset()

@@ -14,7 +14,7 @@ from celery.worker import strategy
 
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import tasks
-from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline import celery_queue, publisher, wake_ups
 
 LIMIT = 1024
 
@@ -49,9 +49,10 @@ def test_wakeups_are_coalesced(stage):
 @pytest.fixture
 def queues(stage, monkeypatch):
     """The connections of eight processes, which publish at most once per second."""
-    monkeypatch.setattr(publisher, "MIN_INTERVAL_SECONDS", 1.0)
+    for module in (celery_queue, wake_ups):
+        monkeypatch.setattr(module, "MIN_INTERVAL_SECONDS", 1.0)
     for name in ("socket_connect_timeout", "socket_timeout"):  # A busy machine can exceed the real values.
-        monkeypatch.setitem(publisher._REDIS_TIMEOUTS, name, TIMEOUT_SECONDS)
+        monkeypatch.setitem(celery_queue._REDIS_TIMEOUTS, name, TIMEOUT_SECONDS)
     queues = [publisher.CeleryQueue() for _ in range(8)]
     yield queues
     for queue in queues:

@@ -9,7 +9,7 @@ from tests.e2e.broker import rabbitmq_broker, redis_broker
 from tests.e2e.invariants import check
 from tests.support.net.receiver import Reply
 from tests.support.net.relay import Relay
-from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline import celery_queue, publisher
 
 from .recovering import begin, fanned_out, missed, state
 
@@ -74,9 +74,9 @@ def test_deliveries_and_jobs_resume_within_a_minute_of_silence(stage, relay):
 
 @pytest.mark.parametrize("kind", ["redis", pytest.param("rabbitmq", marks=pytest.mark.chaos)])
 def test_publisher_abandons_a_silent_broker(kind, request, monkeypatch):
-    monkeypatch.setattr(publisher, "AMQP_TIMEOUT_SECONDS", 2.0)
+    monkeypatch.setattr(celery_queue, "AMQP_TIMEOUT_SECONDS", 2.0)
     for name in ("socket_connect_timeout", "socket_timeout"):  # A busy machine can exceed the real values.
-        monkeypatch.setitem(publisher._REDIS_TIMEOUTS, name, 2.0)
+        monkeypatch.setitem(celery_queue._REDIS_TIMEOUTS, name, 2.0)
     if kind == "redis":
         url = redis_broker(request.getfixturevalue("redis_url")).url
     else:

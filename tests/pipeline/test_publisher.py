@@ -29,7 +29,7 @@ from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.destinations import https
 from webhooks_app.events import emit
 from webhooks_app.models import Delivery
-from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline import celery_queue, publisher, wake_ups
 from webhooks_app.pipeline.publisher import FAN_OUT, RUN_JOBS, Publisher
 from webhooks_app.worker import standalone
 from webhooks_app.worker.inline import InlineQueue
@@ -58,7 +58,7 @@ class Broker:
 @pytest.fixture
 def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
     fake = Broker()
-    monkeypatch.setattr(publisher, "RETRY_SECONDS", 0.02)
+    monkeypatch.setattr(wake_ups, "RETRY_SECONDS", 0.02)
     yield fake
     fake.open.set()
 
@@ -106,7 +106,7 @@ def test_caller_does_not_wait_for_broker(failure: str, broker: Broker, caplog: p
 
 
 def test_unavailable_broker_is_retried_only_after_delay(broker: Broker, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(publisher, "RETRY_SECONDS", 0.1)
+    monkeypatch.setattr(wake_ups, "RETRY_SECONDS", 0.1)
     mine = Publisher(broker)
     broker.error = ConnectionError()
     wait_for(lambda: mine.wake(FAN_OUT) or len(broker.times) >= 3, every=0.005)
@@ -227,7 +227,7 @@ def test_frozen_redis_blocks_publisher_only_briefly(transport: str):
             calls.append(options)
             return type("Connection", (), {"transport_cls": transport})
 
-    publisher._create_connection(App())
+    celery_queue._create_connection(App())
     options = calls[-1]["transport_options"]
     assert calls[-1]["connect_timeout"] <= 0.5
     assert options["visibility_timeout"] == 9
@@ -376,7 +376,7 @@ _SCRIPT = """
 import atexit, os, threading, time
 times = []
 atexit.register(lambda: print("exit took", time.monotonic() - times[0]))
-from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline import publisher, wake_ups
 atexit.register(lambda: times.append(time.monotonic()))
 
 class Queue:
@@ -440,7 +440,7 @@ has_started.wait()
 
 def test_fork_waits_for_a_message_in_progress():
     lines = run_script(f"""
-publisher.PUBLISH_FORK_WAIT_SECONDS = 100
+wake_ups.PUBLISH_FORK_WAIT_SECONDS = 100
 {_FORK_DURING_MESSAGE}
 os.register_at_fork(before=threading.Timer(0.1, gate.set).start)
 if not os.fork():
@@ -453,7 +453,7 @@ print(os.wait()[1], publisher.publisher().flush(100))
 
 def test_forks_do_not_wait_for_a_frozen_broker():
     lines = run_script(f"""
-publisher.LOAD_FORK_WAIT_SECONDS = 1000
+wake_ups.LOAD_FORK_WAIT_SECONDS = 1000
 {_FORK_DURING_MESSAGE}
 for _ in range(3):
     os.fork() or os._exit(0)

@@ -7,7 +7,7 @@ from celery import Celery
 
 from scripts.servers.processes import free_port
 from scripts.servers.redis import Sentinel
-from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline import celery_queue, publisher
 
 
 def test_sentinel_that_is_down_is_tried_once(own_redis, monkeypatch):
@@ -20,7 +20,7 @@ def test_sentinel_that_is_down_is_tried_once(own_redis, monkeypatch):
         return connect(connection)
 
     monkeypatch.setattr(redis.connection.Connection, "_connect", record)
-    for timeouts in (publisher._SOCKET_TIMEOUTS, publisher._REDIS_TIMEOUTS):
+    for timeouts in (celery_queue._SOCKET_TIMEOUTS, celery_queue._REDIS_TIMEOUTS):
         monkeypatch.setitem(timeouts, "socket_timeout", 30)
     with Sentinel(own_redis.port) as sentinel:
         app = Celery(broker=f"sentinel://127.0.0.1:{closed_port};{sentinel.url}")

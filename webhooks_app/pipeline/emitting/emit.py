@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connections, transaction
@@ -35,12 +35,6 @@ from .sequences import FLOOR_SQL, CounterKey, SequenceOwner, allocate, create_co
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-_TYPES = get_column_types(
-    OutboxEntry,
-    """event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject, environment, body,
-    occurred_at, expires_at, failures, traceparent, attributes, channels, deliver_at, row_key""",
-)
-_COLUMNS = [name.strip('"') for name in _TYPES]
 # Each process logs each warning once.
 _warnings = LogLimiter(seconds=math.inf)
 _django_default = DjangoJSONEncoder().default
@@ -106,6 +100,33 @@ class EventRef:
     created: bool
 
 
+class _OutboxRow(NamedTuple):
+    """The columns of a new outbox entry. A `Fragment` is a value that the database computes."""
+
+    event_id: str
+    type: str
+    owner_kind: str | None
+    owner_id: str | None
+    sequence: int | Fragment | None
+    tenant_id: str | None
+    identity_id: str | None
+    subject: str | None
+    environment: str
+    body: bytes | Fragment
+    occurred_at: datetime
+    expires_at: datetime | None
+    failures: int
+    traceparent: str | None
+    attributes: str | None
+    channels: str | None
+    deliver_at: datetime | None
+    row_key: str
+
+
+_COLUMNS = ", ".join(_OutboxRow._fields)
+_TYPES = get_column_types(OutboxEntry, _COLUMNS)
+
+
 class _LostRaceError(Exception):
     """Another transaction committed one of the event IDs between the duplicate check and the insert."""
 
@@ -154,11 +175,19 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
 
 # Allocate the sequence number, add it to the body and insert the row in one statement. Two statements would
 # take another round trip and a quarter more of the caller's CPU time.
-_INSERT_ONE = f"""WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
-VALUES %(counter)s ON CONFLICT (tenant_id, kind, owner_id)
-DO UPDATE SET last = GREATEST(o.last + 1, excluded.last) RETURNING last)
-INSERT INTO webhooks_app_outboxentry ({", ".join(_COLUMNS)})
-SELECT {", ".join(f"%({column})s" for column in _COLUMNS)} FROM drawn RETURNING sequence"""
+_INSERT_NUMBERED_ENTRY = f"""
+    WITH drawn AS (
+        INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+        VALUES %(counter)s
+        ON CONFLICT (tenant_id, kind, owner_id)
+        DO UPDATE SET last = GREATEST(o.last + 1, excluded.last)
+        RETURNING last
+    )
+    INSERT INTO webhooks_app_outboxentry ({_COLUMNS})
+    SELECT {", ".join(f"%({column})s" for column in _OutboxRow._fields)}
+    FROM drawn
+    RETURNING sequence
+"""
 
 
 def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -> EventRef:
@@ -166,7 +195,7 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     body = Fragment("%s || convert_to(last::text, 'UTF8') || %s", serialize(event_id, draft, settings))
     row = _build_row(event_id, draft, body, number=Fragment("last"), settings=settings)
     new_counter = Fragment(f"(%s, %s, %s, {FLOOR_SQL} + 1)", counter)
-    tx.execute(_INSERT_ONE, dict(zip(_COLUMNS, row, strict=True), counter=new_counter))
+    tx.execute(_INSERT_NUMBERED_ENTRY, dict(row._asdict(), counter=new_counter))
     (sequence,) = tx.fetchone()
     return EventRef(event_id, sequence, True)
 
@@ -303,25 +332,25 @@ def _join_body(parts: tuple[bytes, bytes], number: int | None) -> bytes:
 
 def _build_row(
     event_id: str, draft: Draft, body: bytes | Fragment, *, number: int | Fragment | None, settings: Settings
-) -> tuple[Any, ...]:
-    kind, owner_id = draft.owner_columns(settings)
-    return (
-        event_id,
-        draft.type,
-        kind,
-        owner_id,
-        number,
-        draft.tenant_id,
-        draft.identity_id,
-        draft.subject,
-        draft.environment,
-        body,
-        draft.occurred_at,
-        draft.expires_at,
-        0,
-        draft.traceparent,
-        build_attributes(draft),
-        draft.channels,
-        draft.deliver_at,
-        draft.row_key,
+) -> _OutboxRow:
+    owner_kind, owner_id = draft.owner_columns(settings)
+    return _OutboxRow(
+        event_id=event_id,
+        type=draft.type,
+        owner_kind=owner_kind,
+        owner_id=owner_id,
+        sequence=number,
+        tenant_id=draft.tenant_id,
+        identity_id=draft.identity_id,
+        subject=draft.subject,
+        environment=draft.environment,
+        body=body,
+        occurred_at=draft.occurred_at,
+        expires_at=draft.expires_at,
+        failures=0,
+        traceparent=draft.traceparent,
+        attributes=build_attributes(draft),
+        channels=draft.channels,
+        deliver_at=draft.deliver_at,
+        row_key=draft.row_key,
     )

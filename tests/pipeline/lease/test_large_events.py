@@ -24,7 +24,7 @@ from webhooks_app.pipeline.events.copies import build_copy
 from webhooks_app.pipeline.lease import choice
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.memory import count_extra_bytes
-from webhooks_app.pipeline.scheduling.admission import DEFAULT_SLOTS, INCLUDED_BYTES, Capacity
+from webhooks_app.pipeline.scheduling.admission import DEFAULT_SLOTS, INCLUDED_BYTES, Capacity, MemoryBudget
 from webhooks_app.pipeline.sending.in_flight import prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.pipeline.work import MAX_BATCH_BYTES
@@ -136,7 +136,7 @@ def test_endpoints_take_turns_if_a_lease_cannot_serve_all(small_leases):
 def test_tenant_without_memory_waits_without_an_attempt(receiver):
     endpoint = open_endpoint()
     waiting(endpoint, data=LARGE)
-    capacity = Capacity(100, 100, extra_bytes=100_000)
+    capacity = Capacity(100, 100, memory=MemoryBudget(free_extra_bytes=100_000))
     lease = claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of([endpoint]))
     assert not lease.groups
     assert seconds_until_poll(endpoint, lease) == pytest.approx(0.1)
@@ -156,17 +156,21 @@ def block_after_one_request(endpoint, clock, seconds, capacity):
     return first, second
 
 
-@pytest.mark.parametrize("limit", ["open_bytes", "extra_bytes"])
+@pytest.mark.parametrize("limit", ["free_open_bytes", "free_extra_bytes"])
 @pytest.mark.parametrize(("age", "wait"), [(0, 0.1), (1, 0.5), (10, 5), (26, 4)])
 def test_endpoint_without_memory_is_polled_less_often_while_it_hangs(clock, limit, age, wait):
     endpoint = open_endpoint(policy_overrides={"total_timeout": 15})
-    _, lease = block_after_one_request(endpoint, clock, age, Capacity(100, 100, **{limit: 0}))
+    _, lease = block_after_one_request(
+        endpoint, clock, age, Capacity(100, 100, memory=MemoryBudget(**{limit: 0}))
+    )
     assert seconds_until_poll(endpoint, lease) == pytest.approx(wait, abs=0.01)
 
 
 def test_result_ends_the_wait_for_memory(receiver, clock):
     endpoint = open_endpoint()
-    first, _ = block_after_one_request(endpoint, clock, 10, Capacity(100, 100, open_bytes=0))
+    first, _ = block_after_one_request(
+        endpoint, clock, 10, Capacity(100, 100, memory=MemoryBudget(free_open_bytes=0))
+    )
     assert due_endpoint_ids() == []
     send(first)()
     assert due_endpoint_ids() == [endpoint.pk]
@@ -181,7 +185,9 @@ def test_endpoint_that_lacks_only_a_slot_is_polled_soon(clock):
 def test_small_events_of_an_ordering_group_need_no_extra_memory():
     endpoint = EndpointFactory(ordering="fifo", state__latency_ms=1)
     first, *_ = waiting(endpoint, 30, data={"text": "x" * 5_000})
-    lease = claim_deliveries(ALIAS, Capacity(100, 100, extra_bytes=0), db_now(ALIAS), [endpoint.pk])
+    lease = claim_deliveries(
+        ALIAS, Capacity(100, 100, memory=MemoryBudget(free_extra_bytes=0)), db_now(ALIAS), [endpoint.pk]
+    )
     assert [delivery.id for delivery in lease.deliveries] == [first.pk]
 
 

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import Any
+from typing import TypeVar
 
 from ...core.json import stored_json
 from ...core.matching.subscriptions import FIFO
@@ -20,6 +20,7 @@ from ...core.retries.rate import Rate
 from ...core.retries.retry import count_held_seconds
 from ...models import EndpointState
 
+K = TypeVar("K", bound=Hashable)
 # The (tenant ID, partner ID) that owns an endpoint. The two IDs are None for a platform endpoint.
 EndpointOwner = tuple[str | None, str | None]
 
@@ -30,7 +31,8 @@ MAX_REQUESTS_PER_ENDPOINT = 50
 MAX_LEASE_SIZE = 200
 # If a receiver responds within FAST_RESPONSE_MS, claiming a delivery takes longer than sending it. Each
 # request slot then claims several deliveries together and sends them in sequence.
-FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
+FAST_RESPONSE_MS = 50
+FAST_DELIVERIES_PER_SLOT = 4
 # An owner gets another slot only while `used < SLOTS_PER_FREE_SLOT * (free - reserved)`. For example, a
 # process has 256 slots by default, and 16 of them are reserved. One busy tenant stops at 192 slots, because
 # 192 = 4 * (64 - 16). That is almost a full lease, and leaves 64 slots for other owners.
@@ -230,9 +232,90 @@ def _count_open_bytes(extra_bytes: int) -> int:
     return SLOT_BYTES + extra_bytes + (LARGE_CONNECTION_BYTES if extra_bytes else 0)
 
 
+def _subtract(counts: Counter[K], key: K, amount: int) -> None:
+    """Lower a count, and drop it at zero, so that a counter does not grow with every endpoint."""
+    counts[key] -= amount
+    if not counts[key]:
+        del counts[key]
+
+
+@dataclass(slots=True)
+class MemoryBudget:
+    """The memory that a process has for its open requests.
+
+    A request is large if its bodies need more than INCLUDED_BYTES. The excess is its `extra_bytes`, which
+    `pipeline.memory` counts. There are three limits:
+
+    - Once only RESERVED_EXTRA_BYTES are free, an endpoint that has a large request gets another one only
+      within RESERVED_BYTES_PER_ENDPOINT.
+    - At MAX_EXTRA_BYTES, every large request waits. The largest ones are the first to wait.
+    - At MAX_OPEN_BYTES, which also counts the connections, only a tenant's first request starts.
+
+    Attributes:
+        free_open_bytes: the free part of MAX_OPEN_BYTES. It can be negative.
+        free_extra_bytes: the free part of MAX_EXTRA_BYTES.
+        extra_bytes_by_owner: the extra bytes in use, by `EndpointSnapshot.slot_owner`.
+        extra_bytes_by_endpoint: the same bytes, by endpoint ID.
+    """
+
+    free_open_bytes: int = MAX_OPEN_BYTES
+    free_extra_bytes: int = MAX_EXTRA_BYTES
+    extra_bytes_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
+    extra_bytes_by_endpoint: Counter[int] = field(default_factory=Counter)
+
+    @classmethod
+    def for_slots(cls, slots: int) -> "MemoryBudget":
+        """Return the budget of an idle worker. Each slot beyond the default number adds to it."""
+        added_bytes = max(0, slots - DEFAULT_SLOTS) * SLOT_BYTES
+        return cls(
+            free_open_bytes=MAX_OPEN_BYTES + added_bytes, free_extra_bytes=MAX_EXTRA_BYTES + added_bytes
+        )
+
+    def fits_connection(self, open_requests: int) -> bool:
+        """Return whether an owner that has this many open requests may start another one."""
+        return open_requests < SLOTS_PER_FREE_SLOT * (self.free_open_bytes // SLOT_BYTES)
+
+    def fits_large_request(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
+        """Return whether the extra bytes of a request are available.
+
+        It must leave as much free as it takes, so that hanging batches cannot block single events.
+        """
+        free_bytes = self.free_extra_bytes
+        if free_bytes < 2 * extra_bytes:
+            return False
+        used_bytes = self.extra_bytes_by_endpoint[endpoint.endpoint_id]
+        if used_bytes and used_bytes + extra_bytes > RESERVED_BYTES_PER_ENDPOINT:
+            free_bytes -= RESERVED_EXTRA_BYTES
+        return self.extra_bytes_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_bytes
+
+    def take(self, endpoint: EndpointSnapshot, extra_bytes: int) -> None:
+        """Mark the memory of a request as used."""
+        self.free_open_bytes -= _count_open_bytes(extra_bytes)
+        if extra_bytes:
+            self.free_extra_bytes -= extra_bytes
+            self.extra_bytes_by_owner[endpoint.slot_owner] += extra_bytes
+            self.extra_bytes_by_endpoint[endpoint.endpoint_id] += extra_bytes
+
+    def give_back(self, endpoint: EndpointSnapshot, extra_bytes: int) -> None:
+        """Free the memory of a request."""
+        self.free_open_bytes += _count_open_bytes(extra_bytes)
+        if extra_bytes:
+            self.free_extra_bytes += extra_bytes
+            _subtract(self.extra_bytes_by_owner, endpoint.slot_owner, extra_bytes)
+            _subtract(self.extra_bytes_by_endpoint, endpoint.endpoint_id, extra_bytes)
+
+    def copy(self) -> "MemoryBudget":
+        """Return an independent copy."""
+        return replace(
+            self,
+            extra_bytes_by_owner=self.extra_bytes_by_owner.copy(),
+            extra_bytes_by_endpoint=self.extra_bytes_by_endpoint.copy(),
+        )
+
+
 @dataclass(slots=True)
 class Capacity:
-    """The free request slots and memory of a process, and how much of them each owner and tenant uses.
+    """The free request slots of a process, and how many slots each owner and tenant uses.
 
     Attributes:
         slots: the number of free slots.
@@ -246,10 +329,7 @@ class Capacity:
         slow_used_by_endpoint: the same slots, by endpoint ID.
         used_by_tenant: the slots in use, by the endpoint's own tenant ID and partner ID. Each tenant of a
             partner is counted separately, and so are the partner's own endpoints.
-        open_bytes: the free part of MAX_OPEN_BYTES. It can be negative.
-        extra_bytes: the free part of MAX_EXTRA_BYTES.
-        bytes_by_owner: the extra bytes in use, with the keys of `used_by_owner`.
-        bytes_by_endpoint: the same bytes, by endpoint ID.
+        memory: the memory for the requests in those slots.
     """
 
     slots: int
@@ -260,22 +340,17 @@ class Capacity:
     slow_used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
     slow_used_by_endpoint: Counter[int] = field(default_factory=Counter)
     used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
-    open_bytes: int = MAX_OPEN_BYTES
-    extra_bytes: int = MAX_EXTRA_BYTES
-    bytes_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
-    bytes_by_endpoint: Counter[int] = field(default_factory=Counter)
+    memory: MemoryBudget = field(default_factory=MemoryBudget)
 
     @classmethod
     def for_worker(cls, slots: int) -> "Capacity":
-        """Return the capacity of an idle worker. Each slot beyond the default number adds to its memory."""
-        added_bytes = max(0, slots - DEFAULT_SLOTS) * SLOT_BYTES
+        """Return the capacity of an idle worker."""
         return cls(
             slots,
             # New and slow endpoints get at least one slot, or they could never prove to be fast.
             max(1, slots // 2),
             reserved_slots=slots // RESERVED_SLOT_DIVISOR,
-            open_bytes=MAX_OPEN_BYTES + added_bytes,
-            extra_bytes=MAX_EXTRA_BYTES + added_bytes,
+            memory=MemoryBudget.for_slots(slots),
         )
 
     def has_slot_for(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> bool:
@@ -310,41 +385,15 @@ class Capacity:
 
     def has_memory_for(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
         """Return whether the limits on memory allow one more request to the endpoint."""
-        if extra_bytes and not self._has_extra_bytes_for(endpoint, extra_bytes):
+        if extra_bytes and not self.memory.fits_large_request(endpoint, extra_bytes):
             return False
-        max_requests = SLOTS_PER_FREE_SLOT * (self.open_bytes // SLOT_BYTES)
-        return self.used_by_owner[endpoint.slot_owner] < max_requests or not self._is_tenant_sending(endpoint)
-
-    def _has_extra_bytes_for(self, endpoint: EndpointSnapshot, extra_bytes: int) -> bool:
-        """Return whether a large request may start.
-
-        It must leave as much free as it takes, so that hanging batches cannot block single events.
-        """
-        free_bytes = self.extra_bytes
-        if free_bytes < 2 * extra_bytes:
-            return False
-        used_bytes = self.bytes_by_endpoint[endpoint.endpoint_id]
-        if used_bytes and used_bytes + extra_bytes > RESERVED_BYTES_PER_ENDPOINT:
-            free_bytes -= RESERVED_EXTRA_BYTES
-        return self.bytes_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_bytes
-
-    def _add_bytes(self, endpoint: EndpointSnapshot, extra_bytes: int) -> None:
-        self.extra_bytes -= extra_bytes
-        counters: list[tuple[Counter[Any], Hashable]] = [
-            (self.bytes_by_owner, endpoint.slot_owner),
-            (self.bytes_by_endpoint, endpoint.endpoint_id),
-        ]
-        for counts, key in counters:
-            counts[key] += extra_bytes
-            if not counts[key]:
-                del counts[key]
+        open_requests = self.used_by_owner[endpoint.slot_owner]
+        return self.memory.fits_connection(open_requests) or not self._is_tenant_sending(endpoint)
 
     def acquire(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> None:
-        """Mark one slot and the extra bytes of its request as used by the endpoint."""
-        if extra_bytes:
-            self._add_bytes(endpoint, extra_bytes)
+        """Mark one slot and the memory of its request as used by the endpoint."""
+        self.memory.take(endpoint, extra_bytes)
         self.slots -= 1
-        self.open_bytes -= _count_open_bytes(extra_bytes)
         self.used_by_owner[endpoint.slot_owner] += 1
         self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] += 1
         if endpoint.is_new_or_slow:
@@ -354,23 +403,14 @@ class Capacity:
 
     def release(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> None:
         """Free what was acquired for a request to the endpoint."""
-        if extra_bytes:
-            self._add_bytes(endpoint, -extra_bytes)
+        self.memory.give_back(endpoint, extra_bytes)
         self.slots += 1
-        self.open_bytes += _count_open_bytes(extra_bytes)
-        tenant = endpoint.tenant_id, endpoint.partner_id
-        counts: list[tuple[Counter[Any], Hashable]] = [
-            (self.used_by_owner, endpoint.slot_owner),
-            (self.used_by_tenant, tenant),
-        ]
+        _subtract(self.used_by_owner, endpoint.slot_owner, 1)
+        _subtract(self.used_by_tenant, (endpoint.tenant_id, endpoint.partner_id), 1)
         if endpoint.is_new_or_slow:
             self.slow_slots += 1
-            counts.append((self.slow_used_by_owner, endpoint.slot_owner))
-            counts.append((self.slow_used_by_endpoint, endpoint.endpoint_id))
-        for count, key in counts:
-            count[key] -= 1
-            if not count[key]:
-                del count[key]
+            _subtract(self.slow_used_by_owner, endpoint.slot_owner, 1)
+            _subtract(self.slow_used_by_endpoint, endpoint.endpoint_id, 1)
 
     def copy(self) -> "Capacity":
         """Return an independent copy, so that a retried lease transaction starts with the same capacity."""
@@ -380,6 +420,5 @@ class Capacity:
             slow_used_by_owner=self.slow_used_by_owner.copy(),
             slow_used_by_endpoint=self.slow_used_by_endpoint.copy(),
             used_by_tenant=self.used_by_tenant.copy(),
-            bytes_by_owner=self.bytes_by_owner.copy(),
-            bytes_by_endpoint=self.bytes_by_endpoint.copy(),
+            memory=self.memory.copy(),
         )

@@ -65,15 +65,46 @@ LEASE_MARGIN = timedelta(seconds=15)
 MAX_EXPIRED_LEASES = 3
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 
-_ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_id, e.chosen_by_partner,
-e.deleted_at IS NOT NULL, t.suspended_at IS NOT NULL OR p.suspended_at IS NOT NULL, e.ordering,
-e.max_in_flight, e.min_in_flight, e.revision, e.policy, e.policy_overrides, t.retention_days, e.rate_limit,
-e.url, e.kind, e.receipts IS TRUE, e.batch, t.rate_per_second, t.rate_burst FROM
-webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = LOOKUP(e.tenant_id)
-LEFT JOIN webhooks_app_partner p ON p.id = LOOKUP(COALESCE(e.partner_id, t.partner_id)) WHERE {ids}"""
-_CLAIM = """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
-lapses = lapses + CASE WHEN lease_token IS NULL THEN 0 ELSE 1 END, due_at = COALESCE(due_at, %(now)s)
-WHERE id IN %(ids)s"""
+# `Dialect.bind()` replaces `LOOKUP(value)` with a form of the value that keeps the join on its index.
+_READ_ENDPOINTS = """
+    SELECT
+        e.id,
+        e.public_id,
+        e.tenant_id,
+        e.partner_id,
+        t.partner_id AS tenant_partner_id,
+        e.chosen_by_partner AS chosen_by,
+        e.deleted_at IS NOT NULL AS deleted,
+        t.suspended_at IS NOT NULL OR p.suspended_at IS NOT NULL AS suspended,
+        e.ordering,
+        e.max_in_flight,
+        e.min_in_flight,
+        e.revision,
+        e.policy,
+        e.policy_overrides AS overrides,
+        t.retention_days,
+        e.rate_limit AS rate,
+        e.url,
+        e.kind,
+        e.receipts IS TRUE AS receipts,
+        e.batch,
+        t.rate_per_second AS tenant_per_second,
+        t.rate_burst AS tenant_burst
+    FROM webhooks_app_endpoint e
+    LEFT JOIN webhooks_app_tenant t ON t.id = LOOKUP(e.tenant_id)
+    LEFT JOIN webhooks_app_partner p ON p.id = LOOKUP(COALESCE(e.partner_id, t.partner_id))
+    WHERE %(is_selected)s
+"""
+# The IDs need no further condition. They were selected under the locks on their endpoints' state rows, which
+# every other claim needs too. A delivery that still has a token belongs to an expired lease.
+_CLAIM_DELIVERIES = """
+    UPDATE webhooks_app_delivery
+    SET lease_token = %(token)s,
+        lease_until = %(until)s,
+        lapses = lapses + CASE WHEN lease_token IS NULL THEN 0 ELSE 1 END,
+        due_at = COALESCE(due_at, %(now)s)
+    WHERE id IN %(ids)s
+"""
 
 
 class _EndpointRow(NamedTuple):
@@ -111,13 +142,25 @@ class _Tenancy(NamedTuple):
     rate: Rate | None = None
 
 
+class _Selection(NamedTuple):
+    """What a lease has read, and what it has chosen to send.
+
+    `read_limits` has an entry for each endpoint whose deliveries were read.
+    """
+
+    read_limits: dict[int, int]
+    candidates: Candidates
+    buckets: Buckets
+    choice: Choice
+
+
 # Used for an owner whose lookup failed. Its deliveries wait, as they would during a suspension.
 _UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, partner_changed=())
 
 
 def lock_endpoints(lock: StateLock) -> tuple[States, list[EndpointSnapshot]]:
     """Wait for the state rows, and read their endpoints in the same round trip."""
-    rows = lock.tx.query(_ENDPOINTS.format(ids="%(endpoints)s"), {"endpoints": lock.endpoints})
+    rows = lock.tx.query(_READ_ENDPOINTS, {"is_selected": lock.endpoints})
     states = lock.wait()
     # The subquery can select other endpoints than the lock did, if a transaction committed in between.
     locked = [row for row in map(_EndpointRow._make, rows) if row.id in states.rows]
@@ -134,7 +177,8 @@ def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[Endpo
     """
     if not states.rows:
         return []
-    rows = states.tx.query(_ENDPOINTS.format(ids="e.id IN %(ids)s"), {"ids": states.rows})
+    is_selected = states.tx.dialect.in_condition("e.id", states.rows)
+    rows = states.tx.query(_READ_ENDPOINTS, {"is_selected": is_selected})
     return _build_snapshots(states, list(map(_EndpointRow._make, rows)), hold_on_error=hold_on_error)
 
 
@@ -174,7 +218,8 @@ def _build_snapshots(
 def _build_snapshot(
     state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime
 ) -> EndpointSnapshot:
-    claims, active_claims = state.claims or {}, get_active_claims(state, now)
+    claims = state.claims or {}
+    active_claims = get_active_claims(state, now)
     batching = get_batch_limits(row.url, read_batch_options(loads(row.batch)) if row.batch else None)
     policy = resolve_policy(row.policy, row.overrides)
     is_pull = row.kind == PULL
@@ -248,10 +293,12 @@ def claim_due(
 
     Args:
         due_at: the due time of deliveries that this transaction has created for the endpoints.
-        poll_all: ignore the endpoints' poll times, and the limit on buffering endpoints per lease.
+        poll_all: ignore the endpoints' poll times, and the limit on buffering endpoints per lease. The
+            payloads are then not prefetched.
     """
     states, endpoints = lock_endpoints(lock)
-    tx, now = states.tx, states.now
+    tx = states.tx
+    now = states.now
     for state in states.rows.values():
         if poll_all:
             state.due_at = state.next_at = EPOCH
@@ -261,44 +308,62 @@ def claim_due(
     lease = Lease(token=new_lease_token(), claimed_at=now, until=now, monotonic_start=states.monotonic)
     if not endpoints:
         return lease
+
     for endpoint in endpoints:
         track_pause(endpoint, now)
     lease.changes = _disable_partner_changed(tx, endpoints, now)
+
     pull_endpoints = [endpoint for endpoint in endpoints if endpoint.is_pull]
-    endpoints = [endpoint for endpoint in endpoints if not endpoint.is_pull]
-    lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
+    lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints if not endpoint.is_pull}
+    selection = _select_groups(tx, lease, capacity, pull_endpoints, poll_all=poll_all)
+    save_buckets(tx, selection.buckets.shared)
+    lease.limits = frozenset(selection.buckets.shared)
+    lease.failed = tuple(selection.candidates.failed)
+    _write_claims(tx, lease, selection.choice.groups, now)
+
+    _update_states(lease, selection)
+    lease.has_more |= any(endpoint.state.next_at == now for endpoint in pull_endpoints)
+    if poll_times := [state.next_at for state in states.rows.values() if state.next_at is not None]:
+        lease.seconds_until_poll = (min(poll_times) - now).total_seconds()
+    states.save()
+
+    if lease.groups and not poll_all:
+        lease.payload_rows = prefetch_payloads(tx, lease.event_ids)
+    return lease
+
+
+def _select_groups(
+    tx: Tx, lease: Lease, capacity: Capacity, pull_endpoints: Sequence[EndpointSnapshot], *, poll_all: bool
+) -> _Selection:
+    """Read the due deliveries of the lease's endpoints, and choose those that the limits allow.
+
+    Nothing is chosen for the pull endpoints, because their consumers claim the deliveries. See `pull.visits`.
+    """
+    now = lease.claimed_at
+    endpoints = list(lease.endpoints.values())
     offset = lease.token.int % 1000 / 1000  # A random number in [0, 1).
     read_limits = get_read_limits(endpoints, now, capacity)
     deferred_ids = (
         [] if poll_all else find_excess_buffers([lease.endpoints[key] for key in read_limits], offset)
     )
-    for key in deferred_ids:
-        del read_limits[key]
+    for endpoint_id in deferred_ids:
+        del read_limits[endpoint_id]
+
     candidates = find_candidates(tx, read_limits, lease.endpoints, now)
     candidates.poll_again.update(deferred_ids)
     lease.changes += visit_endpoints(tx, pull_endpoints, candidates, now)
+
     buckets = read_buckets(tx, *_count_demand(endpoints, candidates, read_limits), now)
     choice = choose_groups(
         candidates,
-        [lease.endpoints[key] for key in read_limits],
+        [lease.endpoints[endpoint_id] for endpoint_id in read_limits],
         buckets,
         capacity=capacity,
         now=now,
         offset=offset,
     )
     candidates.poll_again |= choice.postponed_ids
-    save_buckets(tx, buckets.shared)
-    lease.limits = frozenset(buckets.shared)
-    lease.failed = tuple(candidates.failed)
-    _write_claims(tx, lease, choice.groups, now)
-    _schedule_polls(lease, read_limits, candidates, choice, buckets=buckets)
-    lease.has_more |= any(endpoint.state.next_at == now for endpoint in pull_endpoints)
-    if poll_times := [state.next_at for state in states.rows.values() if state.next_at is not None]:
-        lease.seconds_until_poll = (min(poll_times) - now).total_seconds()
-    states.save()
-    if lease.groups and not poll_all:
-        lease.payload_rows = prefetch_payloads(tx, lease.event_ids)
-    return lease
+    return _Selection(read_limits, candidates, buckets, choice)
 
 
 def track_pause(endpoint: EndpointSnapshot, now: datetime) -> None:
@@ -367,8 +432,11 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
     )
     lease.until = now + LEASE_MARGIN + timedelta(seconds=max_timeout)
     if delivery_ids := [delivery.id for group in groups for delivery in group if not delivery.is_ping]:
-        tx.execute(_CLAIM, {"token": lease.token, "until": lease.until, "now": now, "ids": delivery_ids})
-    lease.lost = tuple(each for group in groups if group[0].lapses >= MAX_EXPIRED_LEASES for each in group)
+        params = {"token": lease.token, "until": lease.until, "now": now, "ids": delivery_ids}
+        tx.execute(_CLAIM_DELIVERIES, params)
+    lease.lost = tuple(
+        delivery for group in groups if group[0].lapses >= MAX_EXPIRED_LEASES for delivery in group
+    )
     for delivery in lease.lost:
         # No request is sent, so this is not a probe. The failure must count toward the retry limit, or the
         # delivery would be claimed again forever.
@@ -380,47 +448,70 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
         if group[0].trigger == "probe" and breaker_rule is not None and state.probe_token != lease.token:
             # Only a result with this token changes the circuit breaker. The token expires with the lease.
             state.breaker_snapshot = begin_probe(breaker_rule, state.breaker_snapshot, now)
-            state.probe_token, state.probe_until = lease.token, lease.until
+            state.probe_token = lease.token
+            state.probe_until = lease.until
         if any(delivery.lane is not None for delivery in group):
             # Despite its name, `state.owner` is the worker node that sends the ordered deliveries. It is
             # unrelated to the tenant or partner that owns the endpoint.
-            state.owner, state.owner_until = node_name(), lease.until
+            state.owner = node_name()
+            state.owner_until = lease.until
 
 
-def _schedule_polls(
-    lease: Lease, read_limits: Mapping[int, int], candidates: Candidates, choice: Choice, *, buckets: Buckets
-) -> None:
-    """Update the claims, rate-limit tokens, due time and next poll time in each state row."""
-    now, claimed_ids = lease.claimed_at, {delivery.id for delivery in (*lease.deliveries, *lease.lost)}
-    group_counts = Counter(group[0].endpoint_id for group in choice.groups)
+def _update_states(lease: Lease, selection: _Selection) -> None:
+    """Update the due time, claims, rate-limit tokens and next poll time in each state row."""
+    now = lease.claimed_at
+    candidates = selection.candidates
+    claimed_ids = {delivery.id for delivery in (*lease.deliveries, *lease.lost)}
+    group_counts = Counter(group[0].endpoint_id for group in selection.choice.groups)
     for endpoint_id, endpoint in lease.endpoints.items():
         state = endpoint.state
-        if endpoint_id not in read_limits and endpoint_id in candidates.bounds:
-            # This lease has created a dead letter for the endpoint, but has not read its deliveries.
-            state.due_at = min(state.due_at or now, now)
-        if endpoint_id in read_limits:
+        if endpoint_id in selection.read_limits:
             state.due_at = candidates.next_due(endpoint_id, claimed_ids)
-            active_claims = get_active_claims(state, now)
-            if group_counts[endpoint_id]:
-                active_claims[lease.token.hex] = (lease.until.timestamp(), group_counts[endpoint_id])
-            state.claims = active_claims
-            # An endpoint with nothing left to send is no longer blocked.
-            state.blocked_at = (
-                state.blocked_at if candidates.has_queued(endpoint_id) or active_claims else None
-            )
-        elif is_buffering(endpoint, now):
-            continue
-        if endpoint_id in buckets.by_endpoint and buckets.by_endpoint[endpoint_id].taken:
-            state.tokens = buckets.by_endpoint[endpoint_id].tokens - buckets.by_endpoint[endpoint_id].taken
-            state.tokens_at = buckets.by_endpoint[endpoint_id].at
-        state.next_at = get_next_poll_time(endpoint, now)
-        if state.next_at is not None and state.next_at <= now:
-            if endpoint_id in choice.waits:  # The endpoint is rate-limited, throttled or buffering.
-                state.next_at = now + min(timedelta(seconds=choice.waits[endpoint_id]), MAX_LIMIT_WAIT)
-            elif group_counts[endpoint_id] or endpoint_id in candidates.poll_again:
-                lease.has_more = True
-            else:  # Avoid a busy loop.
-                state.next_at = now + _get_blocked_wait(endpoint, choice, now)
+            _update_claims(state, lease, group_counts[endpoint_id])
+            if not state.claims and not candidates.has_queued(endpoint_id):
+                state.blocked_at = None  # The endpoint has nothing left to send.
+        else:
+            if endpoint_id in candidates.bounds:
+                # This lease has created a dead letter for the endpoint, but has not read its deliveries.
+                state.due_at = min(state.due_at or now, now)
+            if is_buffering(endpoint, now):
+                continue
+        _spend_tokens(state, selection.buckets)
+        _schedule_poll(endpoint, lease, selection, has_claimed=group_counts[endpoint_id] > 0)
+
+
+def _update_claims(state: EndpointState, lease: Lease, group_count: int) -> None:
+    """Drop the endpoint's expired claims, and add this lease's. They count toward its concurrency limit."""
+    claims = get_active_claims(state, lease.claimed_at)
+    if group_count:
+        claims[lease.token.hex] = (lease.until.timestamp(), group_count)
+    state.claims = claims
+
+
+def _spend_tokens(state: EndpointState, buckets: Buckets) -> None:
+    """Subtract what the lease has taken from the endpoint's own rate limit."""
+    bucket = buckets.by_endpoint.get(state.endpoint_id)
+    if bucket is not None and bucket.taken:
+        state.tokens = bucket.tokens - bucket.taken
+        state.tokens_at = bucket.at
+
+
+def _schedule_poll(
+    endpoint: EndpointSnapshot, lease: Lease, selection: _Selection, *, has_claimed: bool
+) -> None:
+    """Set the endpoint's next poll time. It stays due only if another lease could claim more."""
+    now = lease.claimed_at
+    state = endpoint.state
+    state.next_at = get_next_poll_time(endpoint, now)
+    if state.next_at is None or state.next_at > now:
+        return
+    wait_seconds = selection.choice.waits.get(endpoint.endpoint_id)
+    if wait_seconds is not None:  # The endpoint is rate-limited, throttled or buffering.
+        state.next_at = now + min(timedelta(seconds=wait_seconds), MAX_LIMIT_WAIT)
+    elif has_claimed or endpoint.endpoint_id in selection.candidates.poll_again:
+        lease.has_more = True
+    else:  # Avoid a busy loop.
+        state.next_at = now + _get_blocked_wait(endpoint, selection.choice, now)
 
 
 def _get_blocked_wait(endpoint: EndpointSnapshot, choice: Choice, now: datetime) -> timedelta:

@@ -115,7 +115,7 @@ def record(site, tenant):
     pending = _queue_deliveries(site, tenant)
     configs = ConfigCache()
     in_flight = prepare_sending(ALIAS, _claim(endpoint), configs)
-    for steps in in_flight.iter_send_steps(configs, lambda: False):
+    for steps in in_flight.iter_send_steps(lambda: False):
         run_steps(steps, post)
     return Work(lambda: in_flight.record(ALIAS), pending.exclude(lease_token=None))
 

@@ -139,7 +139,7 @@ def test_a_crash_at_any_statement_loses_nothing(
 
 
 POINTS: list[tuple[Any, str]] = [
-    (in_flight, "load_missing_configs"),
+    (in_flight, "load_lease_configs"),
     (in_flight, "load_payloads"),
     (in_flight, "send_delivery"),
     (send.https, "exchange"),

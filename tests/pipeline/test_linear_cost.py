@@ -177,7 +177,7 @@ def push(workload, work):
             sending = prepare_sending(ALIAS, lease, configs)
         assert lease.deliveries
         for group in lease.groups:
-            send_group(sending, group, configs)
+            send_group(sending, group)
         with count_work(work["record"]):
             sent += len(sending.record(ALIAS).attempts)
     return {"lease": sent, "record": sent}

@@ -37,6 +37,12 @@ MIN_STEP_SECONDS = 0.001
 IDLE_SHARE = 0.02
 
 
+def iter_send_steps(in_flight, cache):
+    """The simulations also run on releases up to 0.10.0, in which this method takes the cache."""
+    arguments = [] if hasattr(cache, "load") else [cache]
+    return in_flight.iter_send_steps(*arguments, lambda: False)
+
+
 def install_clock(monkeypatch):
     """Return a simulated clock. All times, IDs and random numbers are then the same in every run."""
     clock = WeekClock(START)
@@ -146,7 +152,7 @@ class Simulation:
         if lease.groups:
             in_flight = prepare_sending("default", lease, self._configs)
             self._recorder.add(in_flight)
-            for steps in in_flight.iter_send_steps(self._configs, lambda: False):
+            for steps in iter_send_steps(in_flight, self._configs):
                 self._continue(steps, None)
         self._read_poll_time()
 

@@ -33,7 +33,7 @@ def list_busy_states(monkeypatch, count, response_seconds):
     for group in lease.groups:
         now += response_seconds
         states.append(recorder.get_busy_time() > now)
-        send_group(sending, group, configs)
+        send_group(sending, group)
     assert recorder.get_busy_time() == -math.inf
     return states
 
@@ -85,12 +85,12 @@ def test_time_spent_recording_does_not_count(monkeypatch, record_seconds, busy_c
     recorder.add(second)
     for group in first.lease.groups:
         now += 0.001
-        send_group(first, group, configs)
+        send_group(first, group)
     assert recorder.record_due_results()
 
     states = []
     for group in second.lease.groups:
         now += 0.008
         states.append(recorder.get_busy_time() > now)
-        send_group(second, group, configs)
+        send_group(second, group)
     assert states == [True] * busy_count + [False] * (LARGE_LEASE_SIZE - busy_count)

@@ -140,7 +140,7 @@ STEPS = [
     (polling, "poll_database"),
     (loop, "claim_deliveries"),
     (loop, "claim_due"),
-    (in_flight, "load_missing_configs"),
+    (in_flight, "load_lease_configs"),
     (in_flight, "load_payloads"),
     (loop, "fan_out_batch"),
     (loop, "fan_out_operational"),
@@ -178,7 +178,7 @@ def test_worker_recovers_from_error_in_any_step(
     check_invariants()
 
 
-@pytest.mark.parametrize("name", [in_flight.load_missing_configs.__name__, in_flight.load_payloads.__name__])
+@pytest.mark.parametrize("name", [in_flight.load_lease_configs.__name__, in_flight.load_payloads.__name__])
 def test_lease_that_cannot_be_sent_is_released(
     name: str, worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):

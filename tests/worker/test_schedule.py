@@ -208,7 +208,7 @@ def test_a_process_that_makes_no_passes_still_discards_its_secrets(worker, recei
     monkeypatch.setattr(loop, "claim_deliveries", claim_in_last_pass)
     running = worker()
     until(lambda: receiver.requests)
-    until(lambda: running.configs.get(endpoint.pk) is None)
+    until(lambda: not running.configs._cache._table.get().entries)
 
 
 @committed_in_both

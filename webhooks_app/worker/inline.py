@@ -92,7 +92,7 @@ def deliver(endpoint_ids: Collection[int] | None = None) -> int:
 
 def _send(alias: str, lease: Lease, configs: ConfigCache) -> int:
     in_flight = prepare_sending(alias, lease, configs)
-    for steps in in_flight.iter_send_steps(configs, lambda: False):
+    for steps in in_flight.iter_send_steps(lambda: False):
         run_steps(steps, post)
     return len(in_flight.record(alias).attempts)
 

@@ -350,7 +350,7 @@ class Worker:
                 endpoint = lease.endpoints[group[0].endpoint_id]
                 self._capacity.acquire(endpoint, count_extra_bytes(endpoint, group))
                 self._bulk_in_flight += group[0].priority == BULK
-            for steps in in_flight.iter_send_steps(self.configs, self.is_stopping):
+            for steps in in_flight.iter_send_steps(self.is_stopping):
                 self.senders.submit(steps)
         # Another process may have slots for an owner that has used up its share in this one.
         has_slots = all(map(self._capacity.has_slot_for, lease.endpoints.values()))

@@ -339,7 +339,7 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
 
     receiver.script(endpoint, OK, OK, hang)
     sending = prepare_sending(ALIAS, lease, configs)
-    sender = threading.Thread(target=lambda: send_group(sending, lease.groups[0], configs))
+    sender = threading.Thread(target=lambda: send_group(sending, lease.groups[0]))
     sender.start()
     until(lambda: sending._unfinished_count == 1)
     recorded = sending.record(ALIAS)

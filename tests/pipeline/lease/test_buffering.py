@@ -269,7 +269,7 @@ def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.Mon
     sending = in_flight.prepare_sending(
         ALIAS, claim(endpoint), configs, lambda: counts.append(len(sending.record(ALIAS).attempts))
     )
-    for steps in sending.iter_send_steps(configs, lambda: False):
+    for steps in sending.iter_send_steps(lambda: False):
         run_steps(steps, post)
     assert counts == [MAXIMUM]
 

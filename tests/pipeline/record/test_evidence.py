@@ -18,7 +18,7 @@ from webhooks_app.models import Attempt, Delivery, Endpoint, RateBucket
 from webhooks_app.net.request import Request
 from webhooks_app.net.responses import MAX_HEADER_BYTES
 from webhooks_app.pipeline.record.attempts import DETAILED_ATTEMPTS, TRUNCATED_BODY_BYTES
-from webhooks_app.pipeline.sending.in_flight import load_missing_configs
+from webhooks_app.pipeline.sending.in_flight import load_lease_configs
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
@@ -145,6 +145,6 @@ def test_attempt_records_url_used_for_request():
     sending, configs = send_without_recording(endpoint)
     Endpoint.objects.filter(pk=endpoint.pk).update(url="https://moved.example/", revision=2)
     waiting(endpoint)
-    load_missing_configs(ALIAS, claim(endpoint), configs)
+    load_lease_configs(ALIAS, claim(endpoint), configs)
     sending.record(ALIAS)
     assert attempts_of(delivery)[0].url == endpoint.url

@@ -306,31 +306,44 @@ def test_a_changed_url_is_used_from_the_next_lease_on(receiver: Receiver, clock:
     assert Delivery.objects.get().state == "delivered"
 
 
+def load_with(cache, endpoints, revision=1):
+    """Return the endpoints' configurations, and the IDs of those that were not in the cache."""
+    missing_ids = []
+
+    def fetch(ids):
+        missing_ids.extend(ids)
+        return load_configs("default", ids)
+
+    return cache.load({endpoint.pk: revision for endpoint in endpoints}, fetch), missing_ids
+
+
 def test_configuration_cache_is_bounded():
-    configs = ConfigCache(size=2)
+    cache = ConfigCache(size=2)
     endpoints = EndpointFactory.create_batch(3)
     for endpoint in (*endpoints, endpoints[1]):
-        configs.add(load_configs("default", [endpoint.pk]))
-    assert configs.missing({endpoint.pk: 1 for endpoint in endpoints}) == [endpoints[0].pk]
-    assert configs.missing({endpoints[2].pk: 2}) == [endpoints[2].pk]
-    assert SECRET not in repr(configs.get(endpoints[2].pk))
+        load_with(cache, [endpoint])
+    configs, missing_ids = load_with(cache, endpoints)
+    assert missing_ids == [endpoints[0].pk]
+    assert load_with(cache, [endpoints[2]], revision=2)[1] == [endpoints[2].pk]
+    assert SECRET not in repr(configs[endpoints[2].pk])
 
 
 def test_full_configuration_cache_keeps_the_endpoints_of_the_current_lease():
-    configs = ConfigCache(size=1)
+    cache = ConfigCache(size=1)
     cached, new = EndpointFactory.create_batch(2)
-    configs.add(load_configs("default", [cached.pk]))
-    configs.add(load_configs("default", configs.missing({cached.pk: 1, new.pk: 1})))
-    assert [configs.get(endpoint.pk).url for endpoint in (cached, new)] == [cached.url, new.url]
+    load_with(cache, [cached])
+    configs, _ = load_with(cache, [cached, new])
+    assert [configs[endpoint.pk].url for endpoint in (cached, new)] == [cached.url, new.url]
 
 
 def test_decrypted_secrets_are_evicted_after_a_minute(monkeypatch: pytest.MonkeyPatch):
-    configs, endpoint = ConfigCache(), EndpointFactory()
-    configs.add(load_configs("default", [endpoint.pk]))
+    cache = ConfigCache()
+    load_with(cache, [EndpointFactory()])
+    assert cache._cache._table.get().entries
     later = sending.time.monotonic() + 61
     replace_time_function(monkeypatch, "monotonic", lambda: later)
-    configs.evict_expired()
-    assert configs.get(endpoint.pk) is None
+    cache.evict_expired()
+    assert not cache._cache._table.get().entries
 
 
 def test_custom_headers_are_sent_with_secret_values_decrypted(receiver: Receiver):

@@ -7,7 +7,7 @@ from itertools import count
 
 from django.db.models import Min
 
-from tests.receivers.simulation import MIN_STEP_SECONDS, START
+from tests.receivers.simulation import MIN_STEP_SECONDS, START, iter_send_steps
 from tests.week.clock import MONOTONIC_START
 from webhooks_app.models import EndpointState
 from webhooks_app.pipeline.lease.claim import claim_deliveries
@@ -79,7 +79,7 @@ class Sender:
             process.recorder.add(in_flight)
             for group in lease.groups:
                 process.capacity.acquire(lease.endpoints[group[0].endpoint_id])
-            for steps in in_flight.iter_send_steps(process.configs, lambda: False):
+            for steps in iter_send_steps(in_flight, process.configs):
                 self._continue(steps, None)
         self.read_poll_time()
 

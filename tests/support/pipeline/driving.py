@@ -101,14 +101,14 @@ def send(
     """
     configs = configs or ConfigCache()
     sending = prepare_sending(ALIAS, lease, configs)
-    for steps in sending.iter_send_steps(configs, lambda: stopping):
+    for steps in sending.iter_send_steps(lambda: stopping):
         run_steps(steps, post)
     return lambda: sending.record(ALIAS)
 
 
-def send_group(sending: InFlight, group: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
+def send_group(sending: InFlight, group: SendGroup, *, stopping: bool = False) -> None:
     """Send one send group and wait for the responses."""
-    run_steps(sending.send(group, configs.get(group[0].endpoint_id), lambda: stopping), post)
+    run_steps(sending.send(group, sending.configs.get(group[0].endpoint_id), lambda: stopping), post)
 
 
 def disabled_by(recorded: Recorded) -> list[tuple[int, str]]:
@@ -182,5 +182,5 @@ def send_without_recording(endpoint: Endpoint, senders: int = 1_000) -> tuple[In
     )
     sending = prepare_sending(ALIAS, lease, configs)
     for group in lease.groups:
-        send_group(sending, group, configs)
+        send_group(sending, group)
     return sending, configs

@@ -56,7 +56,13 @@ class InFlight:
         configs: the configurations that the deliveries are sent with, by endpoint ID.
     """
 
-    def __init__(self, lease: Lease, payloads: dict[int, Payload], notify: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        lease: Lease,
+        configs: dict[int, EndpointConfig],
+        payloads: dict[int, Payload],
+        notify: Callable[[], None],
+    ) -> None:
         self.lease = lease
         self.sent_at = time.monotonic()
         self._active_at = self.sent_at
@@ -64,7 +70,7 @@ class InFlight:
         self.retry_at = 0.0
         self._payloads = payloads
         self._notify = notify
-        self.configs: dict[int, EndpointConfig] = {}
+        self.configs = configs
         self._lock = threading.Lock()
         self._unfinished_count = len(lease.deliveries)
         self._is_large = self._unfinished_count >= LARGE_LEASE_SIZE
@@ -78,12 +84,10 @@ class InFlight:
         ]
         self.first_result_at = self.sent_at if self._results else 0.0
 
-    def iter_send_steps(self, configs: ConfigCache, stopping: Callable[[], bool]) -> Iterator[Steps[None]]:
+    def iter_send_steps(self, stopping: Callable[[], bool]) -> Iterator[Steps[None]]:
         """Yield one generator of send steps for each send group."""
         for group in self.lease.groups:
-            config = configs.get(group[0].endpoint_id)
-            if config is not None:
-                self.configs[group[0].endpoint_id] = config
+            config = self.configs.get(group[0].endpoint_id)
             if config is None or (config.is_http and config.batch is None):
                 yield self.send(group, config, stopping)
             else:
@@ -297,7 +301,7 @@ def _strip_response(send_result: SendResult) -> SendResult:
 
 
 def prepare_sending(
-    alias: str, lease: Lease, configs: ConfigCache, notify: Callable[[], None] = lambda: None
+    alias: str, lease: Lease, cache: ConfigCache, notify: Callable[[], None] = lambda: None
 ) -> InFlight:
     """Load the configurations and payloads for a lease.
 
@@ -305,23 +309,20 @@ def prepare_sending(
     expires, and would then be suspected of having crashed a worker.
     """
     try:
-        load_missing_configs(alias, lease, configs)
+        configs = load_lease_configs(alias, lease, cache)
         payloads = load_payloads(alias, lease)
         _correct_sizes(lease, payloads, configs)
-        return InFlight(lease, payloads, notify)
+        return InFlight(lease, configs, payloads, notify)
     except Exception:
         release_lease(alias, lease)
         raise
 
 
-def load_missing_configs(alias: str, lease: Lease, configs: ConfigCache) -> None:
-    """Load the endpoint configurations that the lease needs and that are not cached."""
+def load_lease_configs(alias: str, lease: Lease, cache: ConfigCache) -> dict[int, EndpointConfig]:
+    """Return the configurations of the endpoints that the lease sends to, by ID."""
     endpoint_ids = {delivery.endpoint_id for delivery in lease.deliveries}
-    missing = configs.missing(
-        {endpoint_id: lease.endpoints[endpoint_id].revision for endpoint_id in endpoint_ids}
-    )
-    if missing:
-        configs.add(load_configs(alias, missing))
+    revisions = {endpoint_id: lease.endpoints[endpoint_id].revision for endpoint_id in endpoint_ids}
+    return cache.load(revisions, lambda missing_ids: load_configs(alias, missing_ids))
 
 
 def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
@@ -363,7 +364,9 @@ def _defer_large_bodies(lease: Lease, payloads: dict[int, Payload]) -> None:
                 payloads[delivery.event_id] = replace(payload, body=b"", is_deferred=True)
 
 
-def _correct_sizes(lease: Lease, payloads: Mapping[int, Payload], configs: ConfigCache) -> None:
+def _correct_sizes(
+    lease: Lease, payloads: Mapping[int, Payload], configs: Mapping[int, EndpointConfig]
+) -> None:
     """Replace the estimated size of each delivery with the memory that its loaded body needs."""
     for delivery in lease.deliveries:
         payload = payloads.get(delivery.event_id)

@@ -62,11 +62,11 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
             before the lease expired.
     """
     lease = run_transaction(alias, lambda tx: _claim_delivery(tx, delivery_id))
-    configs, (delivery,) = ConfigCache(), lease.deliveries
-    in_flight, config = prepare_sending(alias, lease, configs), configs.get(delivery.endpoint_id)
-    if config is not None:
-        configs.add({delivery.endpoint_id: config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)})
-    for steps in in_flight.iter_send_steps(configs, lambda: False):
+    (delivery,) = lease.deliveries
+    in_flight = prepare_sending(alias, lease, ConfigCache())
+    if config := in_flight.configs.get(delivery.endpoint_id):
+        in_flight.configs[delivery.endpoint_id] = config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)
+    for steps in in_flight.iter_send_steps(lambda: False):
         run_steps(steps, post)
     recorded = _record(alias, in_flight)
     if recorded.has_more or recorded.has_operational_events:

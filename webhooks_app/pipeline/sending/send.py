@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from json import loads
 
@@ -197,29 +197,26 @@ class ConfigCache:
 
     def __init__(self, size: int = 4096) -> None:
         self._cache: ExpiringCache[int, EndpointConfig] = ExpiringCache(max_entries=size)
-        # The configurations of the latest lease, which must stay available even if the cache evicts them.
-        self._in_use: dict[int, EndpointConfig] = {}
 
-    def missing(self, revisions: Mapping[int, int]) -> list[int]:
-        """Start a lease. Return the IDs of endpoints whose configuration is missing, expired or outdated."""
+    def load(
+        self, revisions: Mapping[int, int], fetch: Callable[[list[int]], Mapping[int, EndpointConfig]]
+    ) -> dict[int, EndpointConfig]:
+        """Return the configurations of endpoints, given their current revisions by ID.
+
+        `fetch` is called with the IDs of those that are missing, expired or outdated.
+        """
         self.evict_expired()
+        configs = {}
         for endpoint_id, revision in revisions.items():
             cached = self._cache.get(endpoint_id)
             if cached is not None and cached.revision == revision:
-                self._in_use[endpoint_id] = cached
-        return [endpoint_id for endpoint_id in revisions if endpoint_id not in self._in_use]
-
-    def add(self, configs: Mapping[int, EndpointConfig]) -> None:
-        """Cache the configurations, and evict the oldest ones if the cache is full."""
-        self._in_use.update(configs)
-        for endpoint_id, config in configs.items():
-            self._cache.set(endpoint_id, config, CONFIG_TTL_SECONDS)
+                configs[endpoint_id] = cached
+        if missing_ids := [endpoint_id for endpoint_id in revisions if endpoint_id not in configs]:
+            for endpoint_id, config in fetch(missing_ids).items():
+                configs[endpoint_id] = config
+                self._cache.set(endpoint_id, config, CONFIG_TTL_SECONDS)
+        return configs
 
     def evict_expired(self) -> None:
-        """Evict the expired configurations. Call this only between leases."""
-        self._in_use.clear()
+        """Remove the expired configurations from memory."""
         self._cache.evict_expired()
-
-    def get(self, endpoint_id: int) -> EndpointConfig | None:
-        """Return the configuration of an endpoint."""
-        return self._in_use.get(endpoint_id) or self._cache.get(endpoint_id)

@@ -81,10 +81,14 @@ def poll_database(
     dialect = get_dialect(connections[alias])
     [(has_pending, has_operational, next_at, database_time)] = fetch_rows(
         alias,
-        f"""SELECT {pending_sql},
-        EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}) OR {HAS_DEFERRED_POLLS_SQL},
-        (SELECT min(next_at) FROM webhooks_app_endpointstate WHERE next_at >= %(since)s),
-        {dialect.now_sql}""",
+        f"""
+        SELECT
+            {pending_sql},
+            EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL})
+                OR {HAS_DEFERRED_POLLS_SQL},
+            (SELECT min(next_at) FROM webhooks_app_endpointstate WHERE next_at >= %(since)s),
+            {dialect.now_sql}
+        """,
         {"since": since},
     )
     result = PollResult(transactions.parse_db_time(database_time), dialect.parse_datetime(next_at))

@@ -66,15 +66,21 @@ def _sweep_endpoints(tx: Tx) -> tuple[list[int], list[HealthChange], list[Callab
     return repair_poll_times(tx, now), [*_disable_expired(tx, now), *_issue_warnings(tx, now)], follow_ups
 
 
+_FIND_EXPIRED_ENDPOINTS = """
+    SELECT e.id
+    FROM webhooks_app_endpoint e
+    JOIN webhooks_app_endpointstate s ON s.endpoint_id = LOOKUP(e.id)
+    WHERE e.expires_at <= %(now)s
+        AND s.enabled
+        AND e.deleted_at IS NULL
+    ORDER BY e.expires_at
+    LIMIT %(limit)s
+"""
+
+
 def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     """Disable the endpoints that have expired."""
-    tx.execute(
-        """SELECT e.id FROM webhooks_app_endpoint e
-        JOIN webhooks_app_endpointstate s ON s.endpoint_id = LOOKUP(e.id)
-        WHERE e.expires_at <= %(now)s AND s.enabled AND e.deleted_at IS NULL
-        ORDER BY e.expires_at LIMIT %(limit)s""",
-        {"now": now, "limit": MAX_EXPIRED_PER_SWEEP},
-    )
+    tx.execute(_FIND_EXPIRED_ENDPOINTS, {"now": now, "limit": MAX_EXPIRED_PER_SWEEP})
     endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
     if not endpoint_ids:
         return []
@@ -96,13 +102,18 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     return changes
 
 
+_FIND_DUE_WARNINGS = """
+    SELECT endpoint_id
+    FROM webhooks_app_endpointstate
+    WHERE warn_at <= %(now)s
+    ORDER BY warn_at
+    LIMIT %(limit)s
+"""
+
+
 def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
     """Issue warnings for endpoints that have been failing for a long time, even without new failures."""
-    tx.execute(
-        """SELECT endpoint_id FROM webhooks_app_endpointstate WHERE warn_at <= %(now)s
-        ORDER BY warn_at LIMIT %(limit)s""",
-        {"now": now, "limit": MAX_WARNINGS_PER_SWEEP},
-    )
+    tx.execute(_FIND_DUE_WARNINGS, {"now": now, "limit": MAX_WARNINGS_PER_SWEEP})
     endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
     if not endpoint_ids or are_failures_excused(tx.alias):
         return []

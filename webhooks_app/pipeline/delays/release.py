@@ -31,37 +31,120 @@ IN_FLIGHT_DELAY: Final = timedelta(seconds=1)
 # The members of a key that would be unordered get an ordering group of their own.
 _OWN_LANE_PREFIX: Final = "debounce:"
 
-_EVENT_COLUMNS: Final = f"""e.id, e.occurred_at, e.recorded_at, e.type, e.tenant_id, e.owner_kind, e.owner_id,
-e.sequence, e.subject, e.row_key, e.environment, COALESCE(e.replay_of, e.id), {WITHDRAWAL_REASON_SQL}"""
-_COLUMNS: Final = f"""d.id, d.endpoint_id, d.debounce_key, d.state, d.priority, d.lane,
-d.attempts = 0 AND d.lease_token IS NULL, d.batch IS NOT NULL, d.first_delivered_at IS NOT NULL,
-COALESCE(d.lease_until >= %(now)s, FALSE), COALESCE(d.started_at, d.created_at), d.due_at, d.delayed_until,
-{_EVENT_COLUMNS}"""
+_EVENT_COLUMNS: Final = f"""
+    e.id AS event_id,
+    e.occurred_at,
+    e.recorded_at,
+    e.type,
+    e.tenant_id,
+    e.owner_kind,
+    e.owner_id,
+    e.sequence,
+    e.subject,
+    e.row_key,
+    e.environment,
+    COALESCE(e.replay_of, e.id) AS event_number,
+    {WITHDRAWAL_REASON_SQL} AS withdrawal_reason
+"""
+# The fields of `_Row`, for the delivery `d` and its event `e`.
+_COLUMNS: Final = f"""
+    d.id,
+    d.endpoint_id,
+    d.debounce_key,
+    d.state,
+    d.priority,
+    d.lane,
+    d.attempts = 0 AND d.lease_token IS NULL AS is_untried,
+    d.batch IS NOT NULL AS is_in_batch,
+    d.first_delivered_at IS NOT NULL AS was_delivered,
+    COALESCE(d.lease_until >= %(now)s, FALSE) AS is_leased,
+    COALESCE(d.started_at, d.created_at) AS started_at,
+    d.due_at,
+    d.delayed_until,
+    {_EVENT_COLUMNS}
+"""
 # The rows that events would have if they were queued now, without their keys. Their IDs are negative.
-_REQUESTED: Final = f"""SELECT -e.id, %(endpoint)s, NULL, 'pending', {DELAYED}, NULL,
-TRUE, FALSE, FALSE, FALSE, %(now)s, %(now)s, NULL, {_EVENT_COLUMNS}
-FROM webhooks_app_event e LEFT JOIN webhooks_app_delivery d
-ON d.endpoint_id = %(endpoint)s AND d.event_id = e.id
-WHERE e.id IN %(ids)s AND e.deliver_at IS NULL AND d.dead_letter IS NULL"""
-_SOURCE: Final = """(SELECT * FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND {selection}
-LIMIT %(limit)s) d JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)"""
-_ROWS: Final = f"SELECT {_COLUMNS} FROM {_SOURCE}"
-_DUE: Final = _ROWS.format(
-    selection=f"""state = 'pending' AND priority = {DELAYED} AND due_at <= %(now)s
-    AND (lease_until IS NULL OR lease_until < %(now)s) ORDER BY due_at, id"""
-)
-_HAS_KEY: Final = "debounce_key IS NOT NULL AND debounce_key = %(key)s"
-_PENDING_MEMBERS: Final = _ROWS.format(selection=f"{_HAS_KEY} AND state = 'pending' ORDER BY finished_at, id")
-_HISTORY: Final = _SOURCE.format(
-    selection=f"""{_HAS_KEY} AND state = %(state)s AND finished_at >= %(since)s
-    ORDER BY finished_at DESC, id DESC"""
-)
+_PREVIEW_REQUESTED_ROWS: Final = f"""
+    SELECT
+        -e.id AS id,
+        %(endpoint)s AS endpoint_id,
+        NULL AS debounce_key,
+        'pending' AS state,
+        {DELAYED} AS priority,
+        NULL AS lane,
+        TRUE AS is_untried,
+        FALSE AS is_in_batch,
+        FALSE AS was_delivered,
+        FALSE AS is_leased,
+        %(now)s AS started_at,
+        %(now)s AS due_at,
+        NULL AS delayed_until,
+        {_EVENT_COLUMNS}
+    FROM webhooks_app_event e
+    LEFT JOIN webhooks_app_delivery d ON d.endpoint_id = %(endpoint)s AND d.event_id = e.id
+    WHERE e.id IN %(ids)s
+        AND e.deliver_at IS NULL
+        AND d.dead_letter IS NULL
+"""
+_READ_DUE_ROWS: Final = f"""
+    SELECT {_COLUMNS}
+    FROM (
+        SELECT *
+        FROM webhooks_app_delivery
+        WHERE endpoint_id = %(endpoint)s
+            AND state = 'pending'
+            AND priority = {DELAYED}
+            AND due_at <= %(now)s
+            AND (lease_until IS NULL OR lease_until < %(now)s)
+        ORDER BY due_at, id
+        LIMIT %(limit)s
+    ) d
+    JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
+"""
+# The conditions and the order match the partial index `webhooks_delivery_debounce`.
+_READ_PENDING_MEMBERS: Final = f"""
+    SELECT {_COLUMNS}
+    FROM (
+        SELECT *
+        FROM webhooks_app_delivery
+        WHERE endpoint_id = %(endpoint)s
+            AND debounce_key IS NOT NULL
+            AND debounce_key = %(key)s
+            AND state = 'pending'
+        ORDER BY finished_at, id
+        LIMIT %(limit)s
+    ) d
+    JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
+"""
 # The newest delivered event of each type, sequence owner and row. A replay may have changed its state.
-_DELIVERED_MEMBERS: Final = f"""SELECT * FROM (SELECT {_COLUMNS}, ROW_NUMBER() OVER (
- PARTITION BY e.type, e.owner_kind, e.owner_id, e.row_key
- ORDER BY CASE WHEN e.owner_id IS NOT NULL THEN e.sequence END DESC, e.occurred_at DESC,
- COALESCE(e.replay_of, e.id) DESC) AS recency
-FROM {_HISTORY} WHERE d.first_delivered_at IS NOT NULL) AS delivered WHERE recency = 1"""
+_READ_DELIVERED_MEMBERS: Final = f"""
+    SELECT *
+    FROM (
+        SELECT
+            {_COLUMNS},
+            ROW_NUMBER() OVER (
+                PARTITION BY e.type, e.owner_kind, e.owner_id, e.row_key
+                ORDER BY
+                    CASE WHEN e.owner_id IS NOT NULL THEN e.sequence END DESC,
+                    e.occurred_at DESC,
+                    COALESCE(e.replay_of, e.id) DESC
+            ) AS recency
+        FROM (
+            SELECT *
+            FROM webhooks_app_delivery
+            WHERE endpoint_id = %(endpoint)s
+                AND debounce_key IS NOT NULL
+                AND debounce_key = %(key)s
+                AND state = %(state)s
+                AND finished_at >= %(since)s
+            ORDER BY finished_at DESC, id DESC
+            LIMIT %(limit)s
+        ) d
+        JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
+        WHERE d.first_delivered_at IS NOT NULL
+    ) AS delivered
+    WHERE recency = 1
+"""
 _KEY_TYPES: Final = {"endpoint": "bigint", "key": "text"}
 _HISTORY_TYPES: Final = {**_KEY_TYPES, "since": "timestamptz"}
 _FINAL_STATES: Final = ({"state": "text"}, [(state.value,) for state in sorted(FINAL_STATES)])
@@ -76,16 +159,25 @@ _CHANGE_TYPES: Final = {
     "new_position": "bigint",
 }
 # The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
-_CHANGE: Final = """UPDATE webhooks_app_delivery SET priority = v.new_priority, lane = v.new_lane,
-due_at = v.due, started_at = v.started, delayed_until = v.wait_end, position = v.new_position
-FROM %(rows)s WHERE id = v.delivery AND id IN %(ids)s"""
+_APPLY_CHANGES: Final = """
+    UPDATE webhooks_app_delivery
+    SET priority = v.new_priority,
+        lane = v.new_lane,
+        due_at = v.due,
+        started_at = v.started,
+        delayed_until = v.wait_end,
+        position = v.new_position
+    FROM %(rows)s
+    WHERE id = v.delivery
+        AND id IN %(ids)s
+"""
 _ROWS_PER_STATEMENT: Final = 3_000
 
 
 class _Row(NamedTuple):
     id: int
     endpoint_id: int
-    key: str | None
+    debounce_key: str | None
     state: str
     priority: int
     lane: str | None
@@ -112,7 +204,7 @@ class _Row(NamedTuple):
 
     def shares_lane(self) -> bool:
         """Return whether the ordering group is that of the endpoint, or of an owner with several subjects."""
-        if self.lane in (FIFO_LANE, f"{_OWN_LANE_PREFIX}{self.key}"):
+        if self.lane in (FIFO_LANE, f"{_OWN_LANE_PREFIX}{self.debounce_key}"):
             return self.lane == FIFO_LANE
         return self.owner_id is not None and self.subject not in (None, f"{self.owner_kind}/{self.owner_id}")
 
@@ -177,7 +269,7 @@ def release_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> int:
     """Queue, cancel or postpone a batch of these endpoints' due DELAYED deliveries, and return its size."""
     limit = max(MIN_ROWS_PER_QUERY, MAX_RELEASED // len(endpoint_ids))
     keys = ({"endpoint": "bigint"}, [(endpoint_id,) for endpoint_id in endpoint_ids])
-    due = _parse_rows(tx, tx.query_for_each(_DUE, {"now": now, "limit": limit}, keys))
+    due = _parse_rows(tx, tx.query_for_each(_READ_DUE_ROWS, {"now": now, "limit": limit}, keys))
     due.sort(key=lambda row: (row.due_at, row.id))
     settings = read_delay_settings(tx, endpoint_ids)
     members, member_limit = _read_members(tx, due, now)
@@ -185,9 +277,9 @@ def release_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> int:
     for row in due:
         if row.withdrawal_reason:
             continue
-        if row.key is None:
+        if row.debounce_key is None:
             plan.release(row, get_lane(settings[row.endpoint_id].ordering, row), row.due_at or now)
-        elif rows := members.pop((row.endpoint_id, row.key), None):
+        elif rows := members.pop((row.endpoint_id, row.debounce_key), None):
             is_complete = sum(member.state == PENDING for member in rows) < member_limit
             _plan_key(plan, rows, settings[row.endpoint_id], is_complete=is_complete)
     for reason in WITHDRAWAL_REASONS:
@@ -218,10 +310,10 @@ def find_superseded(
     if not max_seconds:
         return superseded
     requested = []
-    found = tx.query(_REQUESTED, {"endpoint": endpoint_id, "ids": event_ids, "now": now})
+    found = tx.query(_PREVIEW_REQUESTED_ROWS, {"endpoint": endpoint_id, "ids": event_ids, "now": now})
     for row in _parse_rows(tx, list(found)):
         if key := get_debounce_key(row.tenant_id, row.subject, row.owner_kind, row.owner_id):
-            requested.append(row._replace(key=key))
+            requested.append(row._replace(debounce_key=key))
     requested_ids = {row.event_id for row in requested}
     members, _ = _read_members(tx, requested, now)
     for rows in members.values():
@@ -265,19 +357,19 @@ def _parse_rows(tx: Tx, raw_rows: Sequence[Any]) -> list[_Row]:
 
 def _read_members(tx: Tx, due: Sequence[_Row], now: datetime) -> tuple[_Members, int]:
     """Return the members of each debounce key in `due`, and the maximum number of pending ones per key."""
-    keys = sorted({(row.endpoint_id, row.key) for row in due if row.key is not None})
+    keys = sorted({(row.endpoint_id, row.debounce_key) for row in due if row.debounce_key is not None})
     limit = max(MIN_ROWS_PER_QUERY, 10 * MAX_RELEASED // max(10, len(keys)))
     members: _Members = {}
-    pending = tx.query_for_each(_PENDING_MEMBERS, {"now": now, "limit": limit}, (_KEY_TYPES, keys))
+    pending = tx.query_for_each(_READ_PENDING_MEMBERS, {"now": now, "limit": limit}, (_KEY_TYPES, keys))
     for row in _parse_rows(tx, pending):
-        members.setdefault((row.endpoint_id, row.key), []).append(row)
+        members.setdefault((row.endpoint_id, row.debounce_key), []).append(row)
     # A key can have more pending members than the limit, which must not hide the due ones.
     known = {(row.endpoint_id, row.event_id) for rows in members.values() for row in rows}
     for row in due:
-        if row.key is not None and (row.endpoint_id, row.event_id) not in known:
-            members.setdefault((row.endpoint_id, row.key), []).append(row)
+        if row.debounce_key is not None and (row.endpoint_id, row.event_id) not in known:
+            members.setdefault((row.endpoint_id, row.debounce_key), []).append(row)
     for row in _read_delivered(tx, members, now):
-        members[row.endpoint_id, row.key].append(row)
+        members[row.endpoint_id, row.debounce_key].append(row)
     return members, limit
 
 
@@ -288,7 +380,7 @@ def _read_delivered(tx: Tx, pending: _Members, now: datetime) -> list[_Row]:
         waiting_since = (min(row.occurred_at, row.recorded_at) for row in rows if row.lane is None)
         keys.append((*key, min(waiting_since, default=now)))
     params = {"now": now, "limit": max(MIN_HISTORY_PER_KEY, MAX_HISTORY // max(1, len(keys)))}
-    found = tx.query_for_each(_DELIVERED_MEMBERS, params, (_HISTORY_TYPES, keys), _FINAL_STATES)
+    found = tx.query_for_each(_READ_DELIVERED_MEMBERS, params, (_HISTORY_TYPES, keys), _FINAL_STATES)
     return _parse_rows(tx, [columns for *columns, _recency in found])
 
 
@@ -313,7 +405,7 @@ def _plan_key(plan: _Plan, rows: Sequence[_Row], settings: DelaySettings, *, is_
     superseded_ids = set(decision.superseded)
     lanes = [row.lane for row in rows if row.state == PENDING and row.id not in superseded_ids]
     lanes += [get_lane(settings.ordering, by_id[key]) for key in decision.released]
-    lane = next((lane for lane in lanes if lane is not None), f"{_OWN_LANE_PREFIX}{rows[0].key}")
+    lane = next((lane for lane in lanes if lane is not None), f"{_OWN_LANE_PREFIX}{rows[0].debounce_key}")
     for key, due_at in decision.released.items():
         plan.release(by_id[key], lane, due_at)
 
@@ -328,4 +420,4 @@ def _write_changes(tx: Tx, changes: Sequence[_Change]) -> None:
     for start in range(0, len(rows), _ROWS_PER_STATEMENT):
         part = rows[start : start + _ROWS_PER_STATEMENT]
         values = tx.dialect.values_table(_CHANGE_TYPES, part)
-        tx.execute(_CHANGE, {"rows": values, "ids": [delivery_id for delivery_id, *_ in part]})
+        tx.execute(_APPLY_CHANGES, {"rows": values, "ids": [delivery_id for delivery_id, *_ in part]})

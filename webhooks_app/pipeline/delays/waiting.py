@@ -16,13 +16,24 @@ from ...core.states import EVENT_CANCELLED, EVENT_ERASED
 from ...db.transactions import Tx
 from ...models.delivery import DELAYED
 
-_REASON: Final = f"""CASE WHEN {{event}}.cancelled_at IS NOT NULL THEN '{EVENT_CANCELLED}'
-WHEN {{event}}.erased_at IS NOT NULL THEN '{EVENT_ERASED}' END"""
+_REASON: Final = f"""
+    CASE
+        WHEN {{event}}.cancelled_at IS NOT NULL THEN '{EVENT_CANCELLED}'
+        WHEN {{event}}.erased_at IS NOT NULL THEN '{EVENT_ERASED}'
+    END
+"""
 # Why the event `e` must not be sent, or NULL. A replay copy that was made during a cancellation or an erasure
 # has no mark itself.
-WITHDRAWAL_REASON_SQL: Final = f"""COALESCE({_REASON.format(event="e")},
-(SELECT {_REASON.format(event="original")} FROM webhooks_app_event original
-WHERE original.id = e.replay_of))"""
+WITHDRAWAL_REASON_SQL: Final = f"""
+    COALESCE(
+        {_REASON.format(event="e")},
+        (
+            SELECT {_REASON.format(event="original")}
+            FROM webhooks_app_event original
+            WHERE original.id = e.replay_of
+        )
+    )
+"""
 
 
 class DelaySettings(NamedTuple):
@@ -45,14 +56,26 @@ def read_delay_settings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, Dela
     }
 
 
-_EVENTS: Final = """SELECT d.id, e.deliver_at, e.tenant_id, e.subject, e.owner_kind, e.owner_id
-FROM webhooks_app_delivery d JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
-WHERE d.id IN %(ids)s AND d.dead_letter IS NULL"""
+_READ_EVENTS: Final = """
+    SELECT d.id, e.deliver_at, e.tenant_id, e.subject, e.owner_kind, e.owner_id
+    FROM webhooks_app_delivery d
+    JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
+    WHERE d.id IN %(ids)s
+        AND d.dead_letter IS NULL
+"""
 _WAIT_TYPES: Final = {"delivery": "bigint", "new_key": "text", "due": "timestamptz"}
-_WAIT: Final = f"""UPDATE webhooks_app_delivery SET priority = {DELAYED}, lane = NULL,
-debounce_key = v.new_key, due_at = v.due, started_at = v.due,
-delayed_until = CASE WHEN v.new_key IS NULL THEN v.due END
-FROM %(rows)s WHERE id = v.delivery AND id IN %(ids)s"""
+_DELAY_DELIVERIES: Final = f"""
+    UPDATE webhooks_app_delivery
+    SET priority = {DELAYED},
+        lane = NULL,
+        debounce_key = v.new_key,
+        due_at = v.due,
+        started_at = v.due,
+        delayed_until = CASE WHEN v.new_key IS NULL THEN v.due END
+    FROM %(rows)s
+    WHERE id = v.delivery
+        AND id IN %(ids)s
+"""
 
 
 def delay_requeued(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: datetime) -> None:
@@ -68,7 +91,19 @@ def delay_requeued(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now:
             rows.append((delivery_id, key, now))
     if rows:
         ids = [delivery_id for delivery_id, *_ in rows]
-        tx.execute(_WAIT, {"rows": tx.dialect.values_table(_WAIT_TYPES, rows), "ids": ids})
+        tx.execute(_DELAY_DELIVERIES, {"rows": tx.dialect.values_table(_WAIT_TYPES, rows), "ids": ids})
+
+
+_DELAY_CANCELLED_DELIVERIES: Final = f"""
+    UPDATE webhooks_app_delivery
+    SET priority = {DELAYED}
+    WHERE id IN %(ids)s
+        AND (
+            SELECT {WITHDRAWAL_REASON_SQL} IS NOT NULL
+            FROM webhooks_app_event e
+            WHERE e.id = webhooks_app_delivery.event_id
+        )
+"""
 
 
 def delay_cancelled(tx: Tx, delivery_ids: Collection[int]) -> None:
@@ -77,21 +112,25 @@ def delay_cancelled(tx: Tx, delivery_ids: Collection[int]) -> None:
     A cancellation or an erasure cannot see the deliveries that a concurrent replay or recovery queues.
     """
     if delivery_ids:
-        tx.execute(
-            f"""UPDATE webhooks_app_delivery SET priority = {DELAYED} WHERE id IN %(ids)s AND
-            (SELECT {WITHDRAWAL_REASON_SQL} IS NOT NULL FROM webhooks_app_event e
-            WHERE e.id = webhooks_app_delivery.event_id)""",
-            {"ids": delivery_ids},
-        )
+        tx.execute(_DELAY_CANCELLED_DELIVERIES, {"ids": delivery_ids})
 
 
 def _read_events(tx: Tx, delivery_ids: Collection[int]) -> Mapping[int, tuple[datetime | None, str | None]]:
     """Return the event's `deliver_at` and debounce key for each delivery. A delayed event has no key."""
-    tx.execute(_EVENTS, {"ids": delivery_ids})
+    tx.execute(_READ_EVENTS, {"ids": delivery_ids})
     return {
         delivery_id: (tx.dialect.parse_datetime(deliver_at), None if deliver_at else get_debounce_key(*parts))
         for delivery_id, deliver_at, *parts in tx.fetchall()
     }
+
+
+_SET_DEBOUNCE_KEYS: Final = """
+    UPDATE webhooks_app_delivery
+    SET debounce_key = v.new_key
+    FROM %(rows)s
+    WHERE id = v.delivery
+        AND id IN %(ids)s
+"""
 
 
 def add_debounce_keys(tx: Tx, delivery_ids: Collection[int]) -> None:
@@ -99,8 +138,7 @@ def add_debounce_keys(tx: Tx, delivery_ids: Collection[int]) -> None:
     keys = {delivery_id: key for delivery_id, (_, key) in _read_events(tx, delivery_ids).items() if key}
     if keys:
         tx.execute(
-            """UPDATE webhooks_app_delivery SET debounce_key = v.new_key FROM %(rows)s
-            WHERE id = v.delivery AND id IN %(ids)s""",
+            _SET_DEBOUNCE_KEYS,
             {
                 "rows": tx.dialect.values_table(
                     {"delivery": "bigint", "new_key": "text"}, list(keys.items())

@@ -6,6 +6,7 @@ A withdrawal's job does both steps of a `cancellation` itself, with `withdraw_en
 
 from collections.abc import Collection, Mapping
 from datetime import datetime
+from typing import Final
 
 from ...core.states import EVENT_CANCELLED, FAILED_STATES
 from ...db.transactions import Tx
@@ -14,6 +15,22 @@ from ..deliveries.ending import withdraw
 from ..scheduling.poll_times import mark_endpoints_due
 from ..scheduling.states import lock_states, wait_for_states
 
+_CANCEL_EVENT: Final = """
+    UPDATE webhooks_app_event
+    SET cancelled_at = %(at)s
+    WHERE id = %(id)s
+        OR replay_of = %(id)s
+    RETURNING id
+"""
+_QUEUE_FOR_RELEASE: Final = f"""
+    UPDATE webhooks_app_delivery
+    SET priority = {Delivery.Priority.DELAYED},
+        due_at = %(now)s
+    WHERE id IN %(ids)s
+        AND state = 'pending'
+    RETURNING endpoint_id
+"""
+
 
 def apply_cancellations(tx: Tx, times: Mapping[int, str], now: datetime) -> None:
     """Cancel events, their replay copies and their deliveries. `times` has each event's `cancelled_at`."""
@@ -21,11 +38,7 @@ def apply_cancellations(tx: Tx, times: Mapping[int, str], now: datetime) -> None
         return
     event_ids = []
     for event_id, cancelled_at in sorted(times.items()):
-        tx.execute(
-            """UPDATE webhooks_app_event SET cancelled_at = %(at)s WHERE id = %(id)s OR replay_of = %(id)s
-            RETURNING id""",
-            {"at": tx.dialect.adapt_datetime(cancelled_at), "id": event_id},
-        )
+        tx.execute(_CANCEL_EVENT, {"at": tx.dialect.adapt_datetime(cancelled_at), "id": event_id})
         event_ids += [key for (key,) in tx.fetchall()]
     tx.execute(
         "SELECT id, endpoint_id FROM webhooks_app_delivery WHERE event_id IN %(ids)s AND finished_at IS NULL",
@@ -36,11 +49,7 @@ def apply_cancellations(tx: Tx, times: Mapping[int, str], now: datetime) -> None
     unlocked_ids = [key for key, endpoint_id in endpoint_ids.items() if endpoint_id in locked]
     withdraw(tx, unlocked_ids, now, reason=EVENT_CANCELLED)
     # The others are in flight, or their endpoints are locked. `release` cancels them when they are due.
-    tx.execute(
-        f"""UPDATE webhooks_app_delivery SET priority = {Delivery.Priority.DELAYED}, due_at = %(now)s
-        WHERE id IN %(ids)s AND state = 'pending' RETURNING endpoint_id""",
-        {"ids": endpoint_ids, "now": now},
-    )
+    tx.execute(_QUEUE_FOR_RELEASE, {"ids": endpoint_ids, "now": now})
     mark_endpoints_due(tx, {endpoint_id for (endpoint_id,) in tx.fetchall()}, now)
 
 
@@ -57,6 +66,25 @@ def withdraw_entries(outbox: Tx, entry_ids: Collection[int], now: datetime) -> t
     return marked_count, [event_id for (event_id,) in rows]
 
 
+_WITHDRAW_EVENTS: Final = """
+    UPDATE webhooks_app_event
+    SET cancelled_at = COALESCE(cancelled_at, %(now)s)
+    WHERE id IN %(ids)s
+        OR replay_of IN %(ids)s
+    RETURNING id, COALESCE(replay_of, id)
+"""
+_FIND_UNFINISHED_DELIVERIES: Final = """
+    SELECT id, endpoint_id, event_id
+    FROM webhooks_app_delivery
+    WHERE event_id IN %(ids)s
+        AND (
+            state = 'pending'
+            OR lease_until >= %(now)s
+            OR (state IN %(failed)s AND first_delivered_at IS NULL)
+        )
+"""
+
+
 def withdraw_events(tx: Tx, event_ids: Collection[int], now: datetime) -> list[int]:
     """Cancel events, their replay copies, and their pending and missed deliveries.
 
@@ -65,19 +93,12 @@ def withdraw_events(tx: Tx, event_ids: Collection[int], now: datetime) -> list[i
     """
     if not event_ids:
         return []
-    tx.execute(
-        """UPDATE webhooks_app_event SET cancelled_at = COALESCE(cancelled_at, %(now)s)
-        WHERE id IN %(ids)s OR replay_of IN %(ids)s RETURNING id, COALESCE(replay_of, id)""",
-        {"now": now, "ids": event_ids},
-    )
+    tx.execute(_WITHDRAW_EVENTS, {"now": now, "ids": event_ids})
     originals = dict(tx.fetchall())
-    unfinished_sql = """SELECT id, endpoint_id, event_id FROM webhooks_app_delivery WHERE event_id IN %(ids)s
-    AND (state = 'pending' OR lease_until >= %(now)s
-    OR (state IN %(failed)s AND first_delivered_at IS NULL))"""
     params = {"ids": originals, "failed": FAILED_STATES, "now": now}
-    rows = list(tx.query(unfinished_sql, params))
+    rows = list(tx.query(_FIND_UNFINISHED_DELIVERIES, params))
     if not rows:
         return []
     wait_for_states(tx, {endpoint_id for _, endpoint_id, _ in rows})
     withdraw(tx, [delivery_id for delivery_id, _, _ in rows], now, reason=EVENT_CANCELLED)
-    return sorted({originals[event_id] for _, _, event_id in tx.query(unfinished_sql, params)})
+    return sorted({originals[event_id] for _, _, event_id in tx.query(_FIND_UNFINISHED_DELIVERIES, params)})

@@ -21,12 +21,33 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # Each ID is passed twice, and SQLite accepts 32,766 parameters per statement.
 _IDS_PER_STATEMENT: Final = 16_000
-_FIND_ENTRIES: Final = """SELECT event_id, tenant_id, environment, type, sequence, deliver_at,
-cancelled_at IS NOT NULL FROM webhooks_app_outboxentry WHERE event_id IN %(ids)s"""
+_FIND_ENTRIES: Final = """
+    SELECT
+        event_id,
+        tenant_id,
+        environment,
+        type,
+        sequence,
+        deliver_at,
+        cancelled_at IS NOT NULL AS is_cancelled
+    FROM webhooks_app_outboxentry
+    WHERE event_id IN %(ids)s
+"""
 # An Event row can outlive its outbox entry after pruning or erasure, or come from another outbox.
-_FIND_EVENTS: Final = """ UNION ALL
-SELECT public_id, tenant_id, environment, type, sequence, deliver_at, cancelled_at IS NOT NULL
-FROM webhooks_app_event WHERE public_id IN %(ids)s"""
+_FIND_ENTRIES_AND_EVENTS: Final = f"""
+    {_FIND_ENTRIES}
+    UNION ALL
+    SELECT
+        public_id AS event_id,
+        tenant_id,
+        environment,
+        type,
+        sequence,
+        deliver_at,
+        cancelled_at IS NOT NULL AS is_cancelled
+    FROM webhooks_app_event
+    WHERE public_id IN %(ids)s
+"""
 
 
 class EventKey(NamedTuple):
@@ -100,7 +121,7 @@ def resolve_ids(
 
 
 def _find_stored_events(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
-    query = _FIND_ENTRIES + _FIND_EVENTS if tx.dialect.has_delivery_tables else _FIND_ENTRIES
+    query = _FIND_ENTRIES_AND_EVENTS if tx.dialect.has_delivery_tables else _FIND_ENTRIES
     found: dict[EventKey, StoredEvent] = {}
     for start in range(0, len(ids), _IDS_PER_STATEMENT):
         tx.execute(query, {"ids": ids[start : start + _IDS_PER_STATEMENT]})

@@ -21,22 +21,46 @@ CounterKey = tuple[str, str, str]
 # No owner has this key. Its row exists only after a restore, and every new number is above its value, because
 # the owners that first appeared after the backup have used numbers but have no counter.
 FLOOR_KEY: Final[CounterKey] = ("", "", "")
-FLOOR_SQL: Final = """COALESCE((SELECT f.last FROM webhooks_app_ownersequence f
-WHERE f.tenant_id = '' AND f.kind = '' AND f.owner_id = ''), 0)"""
+FLOOR_SQL: Final = """
+    COALESCE(
+        (
+            SELECT f.last
+            FROM webhooks_app_ownersequence f
+            WHERE f.tenant_id = ''
+                AND f.kind = ''
+                AND f.owner_id = ''
+        ),
+        0
+    )
+"""
 
 # SQLite accepts 32,766 parameters per statement.
 _ROWS_PER_STATEMENT: Final = 8_000
 _KEY_TYPES: Final = {"tenant_id": "text", "kind": "text", "owner_id": "text"}
-_INCREMENT: Final = f"""INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
-VALUES %(rows)s ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + excluded.last
-RETURNING tenant_id, kind, owner_id, last, {FLOOR_SQL}"""
-_READ: Final = """SELECT tenant_id, kind, owner_id, o.last
-FROM %(keys)s JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)"""
+_INCREMENT_COUNTERS: Final = f"""
+    INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+    VALUES %(rows)s
+    ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE
+    SET last = o.last + excluded.last
+    RETURNING tenant_id, kind, owner_id, last, {FLOOR_SQL}
+"""
+_READ_COUNTERS: Final = """
+    SELECT tenant_id, kind, owner_id, o.last
+    FROM %(keys)s
+    JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)
+"""
 # The statements for MySQL, which has no RETURNING.
 _KEYS_PER_CONDITION: Final = 500
-_UPSERT: Final = """INSERT INTO webhooks_app_ownersequence (tenant_id, kind, owner_id, last)
-VALUES %(rows)s ON DUPLICATE KEY UPDATE last = last + VALUES(last)"""
-_SELECT: Final = "SELECT tenant_id, kind, owner_id, last FROM webhooks_app_ownersequence WHERE %(keys)s"
+_INCREMENT_MYSQL_COUNTERS: Final = """
+    INSERT INTO webhooks_app_ownersequence (tenant_id, kind, owner_id, last)
+    VALUES %(rows)s
+    ON DUPLICATE KEY UPDATE last = last + VALUES(last)
+"""
+_READ_MYSQL_COUNTERS: Final = """
+    SELECT tenant_id, kind, owner_id, last
+    FROM webhooks_app_ownersequence
+    WHERE %(keys)s
+"""
 _HAS_KEY: Final = "(tenant_id = %s AND kind = %s AND owner_id = %s)"
 
 
@@ -154,11 +178,11 @@ def _upsert(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
     for keys in _sorted_chunks(amounts):
         rows = Fragment.repeat("(%s, %s, %s, %s)", [(*key, amounts[key]) for key in keys])
         if tx.dialect.supports_returning:
-            for tenant_id, kind, owner_id, last, floor in tx.query(_INCREMENT, {"rows": rows}):
+            for tenant_id, kind, owner_id, last, floor in tx.query(_INCREMENT_COUNTERS, {"rows": rows}):
                 values[FLOOR_KEY] = floor
                 values[tenant_id, kind, owner_id] = last
         else:
-            tx.execute(_UPSERT, {"rows": rows})
+            tx.execute(_INCREMENT_MYSQL_COUNTERS, {"rows": rows})
     return values
 
 
@@ -171,7 +195,9 @@ def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[Count
     # changed. The others are read individually, because a locking read of several rows can scan the table.
     for key, amount in amounts.items():
         if not amount:
-            values |= _fetch(tx, f"{_SELECT} {tx.dialect.row_lock_sql}", keys=Fragment(_HAS_KEY, key))
+            values |= _fetch(
+                tx, f"{_READ_MYSQL_COUNTERS} {tx.dialect.row_lock_sql}", keys=Fragment(_HAS_KEY, key)
+            )
     return values
 
 
@@ -187,10 +213,10 @@ def read_counters(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, in
     values: dict[CounterKey, int] = {}
     if tx.dialect.supports_returning:
         for keys in _sorted_chunks(wanted):
-            values |= _fetch(tx, _READ, keys=tx.dialect.values_table(_KEY_TYPES, keys))
+            values |= _fetch(tx, _READ_COUNTERS, keys=tx.dialect.values_table(_KEY_TYPES, keys))
     else:
         for keys in _sorted_chunks(wanted, _KEYS_PER_CONDITION):
-            values |= _fetch(tx, _SELECT, keys=Fragment.repeat(_HAS_KEY, keys, " OR "))
+            values |= _fetch(tx, _READ_MYSQL_COUNTERS, keys=Fragment.repeat(_HAS_KEY, keys, " OR "))
     return values
 
 

@@ -140,7 +140,7 @@ def test_harmless_backup_does_not_change_the_advice_to_start_a_worker(clock, mon
 @pytest.mark.pg
 @pytest.mark.parametrize("statement", ["SELECT 1 / 0", "SELECT pg_sleep(60)"])
 def test_failed_lookup_prevents_no_report(clock, monkeypatch, statement):
-    monkeypatch.setattr(old_snapshots, "_OLDEST_SNAPSHOT_SQL", statement)
+    monkeypatch.setattr(old_snapshots, "_FIND_OLDEST_SNAPSHOT", statement)
     monkeypatch.setattr(old_snapshots, "TIMEOUT_SECONDS", 0.01)
     emit_for("acme")
     assert "Outbox default: the oldest waiting event" in read_alerts(clock)

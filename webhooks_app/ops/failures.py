@@ -24,12 +24,20 @@ from .statistics import Metrics
 MAX_ROWS: Final = 50_000
 
 # SQLite uses a partial index only if the query repeats its condition exactly.
-_COUNT_SQL: Final = f"""SELECT endpoint, FLOOR(({{seconds}} - %(origin)s) / %(interval)s), count(*) FROM (
- SELECT {{endpoint}} AS endpoint, finished_at FROM webhooks_app_delivery
- WHERE state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))}) AND state <> '{CANCELLED}'
- AND first_delivered_at IS NULL AND finished_at BETWEEN %(since)s AND %(now)s
- AND {{condition}} LIMIT %(limit)s
-) AS failed GROUP BY 1, 2"""
+_COUNT_FAILURES: Final = f"""
+    SELECT endpoint, FLOOR(({{seconds}} - %(origin)s) / %(interval)s), count(*)
+    FROM (
+        SELECT {{endpoint}} AS endpoint, finished_at
+        FROM webhooks_app_delivery
+        WHERE state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))})
+            AND state <> '{CANCELLED}'
+            AND first_delivered_at IS NULL
+            AND finished_at BETWEEN %(since)s AND %(now)s
+            AND {{condition}}
+        LIMIT %(limit)s
+    ) AS failed
+    GROUP BY 1, 2
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +82,7 @@ def count_failures(
     origin = since.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     counts: defaultdict[int, Counter[datetime]] = defaultdict(Counter)
     with open_cursor(alias) as tx:
-        sql = _COUNT_SQL.format(
+        sql = _COUNT_FAILURES.format(
             seconds=tx.dialect.epoch_sql("finished_at"),
             endpoint=Statistic.ALL_ENDPOINTS if endpoint_ids is None else "endpoint_id",
             condition="TRUE" if endpoint_ids is None else "endpoint_id IN %(ids)s",

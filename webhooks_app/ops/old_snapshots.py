@@ -20,29 +20,54 @@ TIMEOUT_SECONDS: Final = 2.0
 #
 # A snapshot affects only its own database, but a writing transaction affects the whole server: every later
 # snapshot is as old as that transaction. Among holders of the same age, the writer is therefore the cause.
-_OLDEST_SNAPSHOT_SQL: Final = f"""WITH sessions AS (
-    SELECT pid, application_name, datname, xact_start, backend_xid, backend_xmin FROM pg_stat_activity
-    WHERE pid <> pg_backend_pid() AND usesysid IS NOT NULL
-    AND COALESCE(leader_pid, pid) NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
-), holders (kind, pid, name, database, since, xid, is_writer) AS (
-    SELECT '{HolderKind.PROCESS}', pid, application_name, datname, xact_start, backend_xid, TRUE FROM sessions
-    UNION ALL SELECT '{HolderKind.PROCESS}', pid, application_name, datname, xact_start, backend_xmin, FALSE
-    FROM sessions WHERE datname = current_database()
-    UNION ALL SELECT '{HolderKind.STANDBY}', pid, application_name, '', NULL, backend_xmin, FALSE
-    FROM sessions WHERE datname IS NULL AND pid IN (SELECT pid FROM pg_stat_replication)
-    UNION ALL SELECT '{HolderKind.SLOT}', NULL, slot_name::text, '', NULL, xmin, FALSE
-    FROM pg_replication_slots
-    UNION ALL SELECT '{HolderKind.PREPARED}', NULL, gid, database, prepared, transaction, TRUE
-    FROM pg_prepared_xacts
-)
-SELECT kind, pid, name, database, since, GREATEST(age(xid), 0), (
-    SELECT COALESCE(SUM(n_dead_tup), 0)::bigint FROM pg_stat_user_tables WHERE relid IN (
-        to_regclass('webhooks_app_outboxentry'),
-        to_regclass('webhooks_app_delivery'),
-        to_regclass('webhooks_app_endpointstate')
+_FIND_OLDEST_SNAPSHOT: Final = f"""
+    WITH sessions AS (
+        SELECT pid, application_name, datname, xact_start, backend_xid, backend_xmin
+        FROM pg_stat_activity
+        WHERE pid <> pg_backend_pid()
+            AND usesysid IS NOT NULL
+            AND COALESCE(leader_pid, pid) NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
+    ),
+    holders (kind, pid, name, database, since, xid, is_writer) AS (
+        SELECT '{HolderKind.PROCESS}', pid, application_name, datname, xact_start, backend_xid, TRUE
+        FROM sessions
+        UNION ALL
+        SELECT '{HolderKind.PROCESS}', pid, application_name, datname, xact_start, backend_xmin, FALSE
+        FROM sessions
+        WHERE datname = current_database()
+        UNION ALL
+        SELECT '{HolderKind.STANDBY}', pid, application_name, '', NULL, backend_xmin, FALSE
+        FROM sessions
+        WHERE datname IS NULL
+            AND pid IN (SELECT pid FROM pg_stat_replication)
+        UNION ALL
+        SELECT '{HolderKind.SLOT}', NULL, slot_name::text, '', NULL, xmin, FALSE
+        FROM pg_replication_slots
+        UNION ALL
+        SELECT '{HolderKind.PREPARED}', NULL, gid, database, prepared, transaction, TRUE
+        FROM pg_prepared_xacts
     )
-)
-FROM holders WHERE xid IS NOT NULL ORDER BY age(xid) DESC, is_writer DESC, since, pid LIMIT 1"""
+    SELECT
+        kind,
+        pid,
+        name,
+        database,
+        since,
+        GREATEST(age(xid), 0) AS age_transactions,
+        (
+            SELECT COALESCE(SUM(n_dead_tup), 0)::bigint
+            FROM pg_stat_user_tables
+            WHERE relid IN (
+                to_regclass('webhooks_app_outboxentry'),
+                to_regclass('webhooks_app_delivery'),
+                to_regclass('webhooks_app_endpointstate')
+            )
+        ) AS dead_rows
+    FROM holders
+    WHERE xid IS NOT NULL
+    ORDER BY age(xid) DESC, is_writer DESC, since, pid
+    LIMIT 1
+"""
 
 
 def find_oldest_snapshot(alias: str) -> OldestSnapshot | None:
@@ -51,7 +76,7 @@ def find_oldest_snapshot(alias: str) -> OldestSnapshot | None:
         return None
     try:
         with transactions.statement_timeout(alias, TIMEOUT_SECONDS), transactions.open_cursor(alias) as tx:
-            tx.execute(_OLDEST_SNAPSHOT_SQL)
+            tx.execute(_FIND_OLDEST_SNAPSHOT)
             row = tx.fetchone()
     except Exception as error:  # The lookup only adds a detail, so it must not prevent a report.
         if is_rejection(error):

@@ -99,16 +99,32 @@ def build_report(alias: str, endpoint: Endpoint, period: Period, *, partner_id: 
 
 # Comparing (endpoint_id, at) as a pair forces the planner to use the index on both columns. With only a time
 # range, the planner reads the rows of all endpoints.
-_FROM_STATISTICS: Final = """FROM webhooks_app_statistic
-WHERE endpoint_id = %(endpoint)s
-AND (endpoint_id, at) BETWEEN (%(endpoint)s, %(since)s) AND (%(endpoint)s, %(now)s)"""
-_INTERVALS_SQL: Final = f"""SELECT (CAST({{seconds}} AS bigint) - %(origin)s) / %(interval)s,
-outcome, latency,
-CAST(sum(CASE WHEN latency = {Statistic.NO_REQUEST} THEN {" + ".join(FAILED_STATES)} ELSE count END)
-AS bigint) {_FROM_STATISTICS} GROUP BY 1, outcome, latency"""
-_RESPONSES_SQL: Final = f"""SELECT http_status, error,
-CAST(sum(count) AS bigint) {_FROM_STATISTICS} AND count > 0
-GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MAX_LISTED_RESPONSES}"""
+_IS_IN_REPORT: Final = """
+    endpoint_id = %(endpoint)s
+    AND (endpoint_id, at) BETWEEN (%(endpoint)s, %(since)s) AND (%(endpoint)s, %(now)s)
+"""
+_COUNT_BY_INTERVAL: Final = f"""
+    SELECT
+        (CAST({{seconds}} AS bigint) - %(origin)s) / %(interval)s,
+        outcome,
+        latency,
+        CAST(
+            sum(CASE WHEN latency = {Statistic.NO_REQUEST} THEN {" + ".join(FAILED_STATES)} ELSE count END)
+            AS bigint
+        )
+    FROM webhooks_app_statistic
+    WHERE {_IS_IN_REPORT}
+    GROUP BY 1, outcome, latency
+"""
+_COUNT_RESPONSES: Final = f"""
+    SELECT http_status, error, CAST(sum(count) AS bigint)
+    FROM webhooks_app_statistic
+    WHERE {_IS_IN_REPORT}
+        AND count > 0
+    GROUP BY http_status, error
+    ORDER BY 3 DESC
+    LIMIT {MAX_LISTED_RESPONSES}
+"""
 
 
 def _read_statistics(
@@ -121,12 +137,12 @@ def _read_statistics(
         # Stop at `now`, because a minute that starts later belongs to no interval.
         params = {"endpoint": endpoint_id, "since": first_start, "now": now}
         intervals = {"origin": int(first_start.timestamp()), "interval": int(period.length.total_seconds())}
-        tx.execute(_INTERVALS_SQL.format(seconds=tx.dialect.epoch_sql("at")), params | intervals)
+        tx.execute(_COUNT_BY_INTERVAL.format(seconds=tx.dialect.epoch_sql("at")), params | intervals)
         for index, outcome, latency, count in tx.fetchall():
             spans[index].outcomes[outcome] += count
             if latency != Statistic.NO_REQUEST:
                 spans[index].times[latency] += count
-        tx.execute(_RESPONSES_SQL, params)
+        tx.execute(_COUNT_RESPONSES, params)
         for status, error, count in tx.fetchall():
             responses.append(Metrics(None, http_status=status or None, error=error or None))
             responses[-1].outcomes.update({"all": count})

@@ -25,11 +25,26 @@ MAX_ERRORS = 10
 
 # The failures among an endpoint's recent attempts. See `get_recent_attempts()` for the range and the order.
 # A receiver is expected to reject a test with an invalid signature.
-_FAILURES_SQL = f"""SELECT endpoint_id, id, error, http_status, detail, duration_ms,
-CAST(reply_headers AS text) FROM (SELECT * FROM webhooks_app_attempt
- WHERE endpoint_id >= %(endpoint_id)s AND endpoint_id <= %(endpoint_id)s
- ORDER BY endpoint_id DESC, id DESC LIMIT {MAX_SEARCHED_ATTEMPTS}) AS recent
-WHERE error <> '' AND "trigger" <> '{Attempt.Trigger.FORGED}'"""
+_READ_RECENT_FAILURES = f"""
+    SELECT
+        endpoint_id,
+        id,
+        error,
+        http_status,
+        detail,
+        duration_ms,
+        CAST(reply_headers AS text) AS reply_headers
+    FROM (
+        SELECT *
+        FROM webhooks_app_attempt
+        WHERE endpoint_id >= %(endpoint_id)s
+            AND endpoint_id <= %(endpoint_id)s
+        ORDER BY endpoint_id DESC, id DESC
+        LIMIT {MAX_SEARCHED_ATTEMPTS}
+    ) AS recent
+    WHERE error <> ''
+        AND "trigger" <> '{Attempt.Trigger.FORGED}'
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +128,7 @@ def get_latest_failures(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, 
     failures: dict[int, list[_Failure]] = {endpoint.pk: [] for endpoint in endpoints}
     with open_cursor(alias) as tx:
         keys = ({"endpoint_id": "bigint"}, [(pk,) for pk in failures])
-        for row in map(_Failure._make, tx.query_union(_FAILURES_SQL, {}, keys)):
+        for row in map(_Failure._make, tx.query_union(_READ_RECENT_FAILURES, {}, keys)):
             failures[row.endpoint_id].append(row)
     return {endpoint.pk: _find_failure(endpoint, failures[endpoint.pk]) for endpoint in endpoints}
 

@@ -24,18 +24,45 @@ from .sample import MAX_SAMPLE_SIZE, SAMPLE_PERIOD, get_recent_attempts
 SAMPLED_AGES_MINUTES: Final = (*range(180), *range(180, SAMPLE_PERIOD // timedelta(minutes=1) + 1, 10))
 # The longest wait is that of the first attempt after an outage, or of the last one of a burst. This reads
 # the attempts on both sides of an ID, which starts with its time, from the index on (endpoint, id).
-_NEIGHBORS_SQL: Final = """SELECT * FROM (SELECT delivery_id, number FROM webhooks_app_attempt
- WHERE (endpoint_id, id) < (%(endpoint)s, %(bound)s) AND endpoint_id >= %(endpoint)s
- ORDER BY endpoint_id DESC, id DESC LIMIT 2) AS earlier
-UNION ALL SELECT * FROM (SELECT delivery_id, number FROM webhooks_app_attempt
- WHERE (endpoint_id, id) >= (%(endpoint)s, %(bound)s) AND endpoint_id <= %(endpoint)s
- ORDER BY endpoint_id, id LIMIT 2) AS later"""
+_READ_NEIGHBORS: Final = """
+    SELECT *
+    FROM (
+        SELECT delivery_id, number
+        FROM webhooks_app_attempt
+        WHERE (endpoint_id, id) < (%(endpoint)s, %(bound)s)
+            AND endpoint_id >= %(endpoint)s
+        ORDER BY endpoint_id DESC, id DESC
+        LIMIT 2
+    ) AS earlier
+    UNION ALL
+    SELECT *
+    FROM (
+        SELECT delivery_id, number
+        FROM webhooks_app_attempt
+        WHERE (endpoint_id, id) >= (%(endpoint)s, %(bound)s)
+            AND endpoint_id <= %(endpoint)s
+        ORDER BY endpoint_id, id
+        LIMIT 2
+    ) AS later
+"""
 # The limit keeps PostgreSQL from turning the lookups of many deliveries into a scan of the tables.
-_TIMES_SQL: Final = """SELECT e.replay_of IS NOT NULL OR d.created_at > e.fanned_out_at,
-d.debounce_key IS NOT NULL, a.batch_id IS NOT NULL, a.duration_ms, a.created_at, e.recorded_at, d.created_at,
-d.delayed_until, COALESCE(d.previously_failed_at, d.finished_at)
-FROM webhooks_app_delivery d JOIN webhooks_app_event e ON e.id = d.event_id
-LEFT JOIN webhooks_app_attempt a ON a.delivery_id = d.id AND a.number = 1 WHERE d.id = %(id)s LIMIT 1"""
+_READ_TIMES: Final = """
+    SELECT
+        e.replay_of IS NOT NULL OR d.created_at > e.fanned_out_at AS is_requeued,
+        d.debounce_key IS NOT NULL AS is_debounced,
+        a.batch_id IS NOT NULL AS was_batched,
+        a.duration_ms,
+        a.created_at AS responded_at,
+        e.recorded_at,
+        d.created_at,
+        d.delayed_until,
+        COALESCE(d.previously_failed_at, d.finished_at) AS first_finished_at
+    FROM webhooks_app_delivery d
+    JOIN webhooks_app_event e ON e.id = d.event_id
+    LEFT JOIN webhooks_app_attempt a ON a.delivery_id = d.id AND a.number = 1
+    WHERE d.id = %(id)s
+    LIMIT 1
+"""
 
 
 class _Times(NamedTuple):
@@ -101,7 +128,7 @@ def summarize_waits(alias: str, endpoint: Endpoint, now: datetime) -> Waits | No
         # The top 48 of an ID's 128 bits are the Unix time in milliseconds.
         bounds = [(UUID(int=int(now.timestamp() - 60 * age) * 1000 << 80),) for age in SAMPLED_AGES_MINUTES]
         with open_cursor(alias) as tx:
-            rows += tx.query_union(_NEIGHBORS_SQL, {"endpoint": endpoint.pk}, ({"bound": "uuid"}, bounds))
+            rows += tx.query_union(_READ_NEIGHBORS, {"endpoint": endpoint.pk}, ({"bound": "uuid"}, bounds))
     loaded = _load_times(alias, {pk for pk, number in rows if pk and number == 1})
     measured = (_compute_wait(times, endpoint) for times in loaded if not times.is_requeued)
     waits = [wait for wait in measured if wait and wait.until >= since]
@@ -117,7 +144,7 @@ def summarize_waits(alias: str, endpoint: Endpoint, now: datetime) -> Waits | No
 
 def _load_times(alias: str, delivery_ids: Collection[int]) -> list[_Times]:
     with open_cursor(alias) as tx:
-        rows = tx.query_union(_TIMES_SQL, {}, ({"id": "bigint"}, [(pk,) for pk in delivery_ids]))
+        rows = tx.query_union(_READ_TIMES, {}, ({"id": "bigint"}, [(pk,) for pk in delivery_ids]))
         return [_Times._make([*row[:4], *map(tx.dialect.parse_datetime, row[4:])]) for row in rows]
 
 

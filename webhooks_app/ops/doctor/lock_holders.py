@@ -17,7 +17,7 @@ TIMEOUT_SECONDS: Final = 2.0
 MIN_BLOCKING_TIME: Final = timedelta(seconds=10)
 
 # `pg_locks` does not list row locks. Instead, a row's `xmax` is the transaction that last locked it.
-_LOCK_HOLDER_SQL: Final = """
+_FIND_LOCK_HOLDER: Final = """
     SELECT holder.pid,
         holder.application_name,
         host(holder.client_addr),
@@ -44,7 +44,7 @@ def find_lock_holder(alias: str, lock_name: str) -> LockHolder | None:
         return None
     try:
         with transactions.statement_timeout(alias, TIMEOUT_SECONDS), transactions.open_cursor(alias) as tx:
-            tx.execute(_LOCK_HOLDER_SQL, {"name": lock_name})
+            tx.execute(_FIND_LOCK_HOLDER, {"name": lock_name})
             row = tx.fetchone()
     except (Error, transactions.StatementTimeout) as error:
         if is_rejection(error):

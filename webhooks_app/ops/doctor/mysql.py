@@ -8,10 +8,22 @@ from .finding import Finding, failed, ok, warning
 
 MIN_VERSIONS = {"MySQL": (8, 0, 17), "MariaDB": (10, 5)}
 
-_SETTINGS_SQL = """SHOW VARIABLES WHERE Variable_name IN
-('read_only', 'innodb_flush_log_at_trx_commit', 'log_bin', 'binlog_format', 'character_set_connection')"""
-_COLUMNS_SQL = """SELECT column_name, collation_name FROM information_schema.columns
-WHERE table_schema = DATABASE() AND table_name = %(table)s"""
+_READ_SETTINGS = """
+    SHOW VARIABLES
+    WHERE Variable_name IN (
+        'read_only',
+        'innodb_flush_log_at_trx_commit',
+        'log_bin',
+        'binlog_format',
+        'character_set_connection'
+    )
+"""
+_READ_COLLATIONS = """
+    SELECT column_name, collation_name
+    FROM information_schema.columns
+    WHERE table_schema = DATABASE()
+        AND table_name = %(table)s
+"""
 
 
 def inspect_mysql(subject: str, connection: Any) -> Iterator[Finding]:
@@ -22,7 +34,7 @@ def inspect_mysql(subject: str, connection: Any) -> Iterator[Finding]:
         return
     yield ok(subject, f"{server}, reachable")
     with connection.cursor() as cursor:
-        cursor.execute(_SETTINGS_SQL)
+        cursor.execute(_READ_SETTINGS)
         yield from _check_settings(subject, dict(cursor.fetchall()))
         yield _check_tables(subject, connection, cursor)
 
@@ -45,7 +57,7 @@ def _check_tables(subject: str, connection: Any, cursor: Any) -> Finding:
     collation = get_collation(connection)
     for model in MODELS:
         table = model._meta.db_table
-        cursor.execute(_COLUMNS_SQL, {"table": table})
+        cursor.execute(_READ_COLLATIONS, {"table": table})
         collations = dict(cursor.fetchall())
         if any(field.column not in collations for field in model._meta.concrete_fields):
             fix = f"Run: manage.py migrate --database {connection.alias}"

@@ -38,12 +38,29 @@ MIN_IN_FLIGHT_FIX: Final = translatable(
     "(min_in_flight)."
 )
 # A due delivery that is neither in flight nor behind an earlier one of its ordering group.
-_SENDABLE_SQL: Final = f"""SELECT 1 FROM (SELECT lane, position FROM webhooks_app_delivery
- WHERE endpoint_id = %(endpoint)s AND state = '{PENDING}' AND priority = %(priority)s
- AND due_at < %(due_before)s AND (lease_until IS NULL OR lease_until < %(now)s)
- ORDER BY due_at, id {HIDDEN_LIMIT_SQL}) AS due
-WHERE lane IS NULL OR position = (SELECT min(position) FROM webhooks_app_delivery d
- WHERE d.endpoint_id = %(endpoint)s AND d.lane = due.lane AND d.state = '{PENDING}') LIMIT 1"""
+_FIND_SENDABLE: Final = f"""
+    SELECT 1
+    FROM (
+        SELECT lane, position
+        FROM webhooks_app_delivery
+        WHERE endpoint_id = %(endpoint)s
+            AND state = '{PENDING}'
+            AND priority = %(priority)s
+            AND due_at < %(due_before)s
+            AND (lease_until IS NULL OR lease_until < %(now)s)
+        ORDER BY due_at, id
+        {HIDDEN_LIMIT_SQL}
+    ) AS due
+    WHERE lane IS NULL
+        OR position = (
+            SELECT min(position)
+            FROM webhooks_app_delivery d
+            WHERE d.endpoint_id = %(endpoint)s
+                AND d.lane = due.lane
+                AND d.state = '{PENDING}'
+        )
+    LIMIT 1
+"""
 
 
 class ConcurrencyHold(NamedTuple):
@@ -92,7 +109,7 @@ def find_concurrency_hold(
     params = {"endpoint": endpoint.pk, "now": now, "due_before": due_before, "limit": MAX_COUNTED}
     priorities = [(priority,) for priority in QUEUED_PRIORITIES]
     with open_cursor(alias) as tx:
-        if not tx.query_union(_SENDABLE_SQL, params, ({"priority": "int"}, priorities)):
+        if not tx.query_union(_FIND_SENDABLE, params, ({"priority": "int"}, priorities)):
             return None
     if limit == endpoint.max_in_flight:
         return ConcurrencyHold(limit, latency_ms, "max_in_flight")

@@ -36,7 +36,7 @@ MISSED_DELIVERY: Final = Q(
 REPORTED_DELIVERY: Final = MISSED_DELIVERY & Q(
     finished_at__gt=Coalesce(F("endpoint__state__ignored_at"), Value(EPOCH))
 )
-# The time from which a failed delivery is counted as missed for a retention period. See `_FAILED_SQL`.
+# The time from which a failed delivery is counted as missed for a retention period. See `_LIST_FAILED`.
 COUNTED_FROM: Final = Case(
     When(debounce_key=None, delayed_until__gt=F("occurred_at"), then=F("delayed_until")),
     default=F("occurred_at"),
@@ -65,23 +65,36 @@ class DeliveryCounts(NamedTuple):
 IS_LATER_RETRY_SQL: Final = "last_error <> '' AND due_at > %(soon)s"
 # The limit applies to each priority, so that a backlog of new events cannot hide the retries. A delayed
 # delivery counts only from the end of its wait.
-_PENDING_SQL: Final = " UNION ALL ".join(
-    f"""SELECT * FROM (SELECT {_IS_RETRYING_SQL} AS is_retrying,
-    CASE WHEN {IS_LATER_RETRY_SQL} THEN occurred_at END AS retry_occurred_at,
-    COALESCE(delayed_until, occurred_at) AS occurred_at FROM webhooks_app_delivery d
-    WHERE d.endpoint_id = %(id)s AND d.state = '{PENDING}' AND d.priority = {priority}
-    {"AND d.due_at <= %(now)s" if priority == Delivery.Priority.DELAYED else ""}
-    ORDER BY d.due_at, d.id LIMIT %(limit)s) AS priority_{priority}"""
+_LIST_PENDING: Final = " UNION ALL ".join(
+    f"""
+    SELECT *
+    FROM (
+        SELECT
+            {_IS_RETRYING_SQL} AS is_retrying,
+            CASE WHEN {IS_LATER_RETRY_SQL} THEN occurred_at END AS retry_occurred_at,
+            COALESCE(delayed_until, occurred_at) AS occurred_at
+        FROM webhooks_app_delivery d
+        WHERE d.endpoint_id = %(id)s
+            AND d.state = '{PENDING}'
+            AND d.priority = {priority}
+            {"AND d.due_at <= %(now)s" if priority == Delivery.Priority.DELAYED else ""}
+        ORDER BY d.due_at, d.id
+        LIMIT %(limit)s
+    ) AS priority_{priority}
+    """
     for priority in Delivery.Priority.values
 )
 # An endpoint's deliveries that failed after a time, as a range of `webhooks_delivery_missed`. SQLite uses a
 # partial index only if the query repeats its condition exactly, and starts at the first lower bound. The pair
 # of columns keeps PostgreSQL from using the index on `finished_at`, in which it would read the failures of
 # all endpoints. Without the second lower bound, it expects a shorter range in `webhooks_delivery_dead`.
-FAILED_AFTER_SQL: Final = f"""d.first_delivered_at IS NULL
-AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
-AND (d.endpoint_id, d.finished_at) > ({{id}}, {{after}})
-AND d.endpoint_id >= {{id}} AND d.endpoint_id <= {{id}}"""
+FAILED_AFTER_SQL: Final = f"""
+    d.first_delivered_at IS NULL
+    AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
+    AND (d.endpoint_id, d.finished_at) > ({{id}}, {{after}})
+    AND d.endpoint_id >= {{id}}
+    AND d.endpoint_id <= {{id}}
+"""
 # If PostgreSQL expects fewer rows than a limit, it reads and sorts all of them. For a limit that it cannot
 # see, it prefers the index that is already in order.
 HIDDEN_LIMIT_SQL: Final = "LIMIT (SELECT %(limit)s)"
@@ -89,17 +102,35 @@ HIDDEN_LIMIT_SQL: Final = "LIMIT (SELECT %(limit)s)"
 _DELIVER_AT_SQL: Final = "CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END"
 # A delayed event is counted for a retention period from its due time, even though its payload is gone
 # earlier. Otherwise, an event that fails at the end of its retention period would never be reported.
-_FAILED_SQL: Final = f"""SELECT occurred_at FROM webhooks_app_delivery d WHERE {FAILED_AFTER_SQL}
-AND (d.occurred_at > %(cutoff)s OR {_DELIVER_AT_SQL} > %(cutoff)s)
-ORDER BY d.endpoint_id, d.finished_at {HIDDEN_LIMIT_SQL}"""
-_COUNTS_SQL: Final = f"""SELECT %(id)s, pending.*, failed.*,
-EXISTS (SELECT 1 FROM webhooks_app_downtime t WHERE t.endpoint_id = %(id)s)
-FROM (SELECT count(*) AS total, count(*) FILTER (WHERE is_retrying) AS retrying,
- min(occurred_at) AS oldest_at, count(retry_occurred_at) AS later_retries,
- min(retry_occurred_at) AS oldest_retry_at
- FROM ({_PENDING_SQL}) AS found) AS pending,
-(SELECT count(*) AS total, min(occurred_at) AS oldest_at
- FROM ({_FAILED_SQL.format(id="%(id)s", after="%(dismissed_at)s")}) AS found) AS failed"""
+_LIST_FAILED: Final = f"""
+    SELECT occurred_at
+    FROM webhooks_app_delivery d
+    WHERE {FAILED_AFTER_SQL}
+        AND (d.occurred_at > %(cutoff)s OR {_DELIVER_AT_SQL} > %(cutoff)s)
+    ORDER BY d.endpoint_id, d.finished_at
+    {HIDDEN_LIMIT_SQL}
+"""
+_COUNT_DELIVERIES: Final = f"""
+    SELECT
+        %(id)s AS endpoint_id,
+        pending.*,
+        failed.*,
+        EXISTS (SELECT 1 FROM webhooks_app_downtime t WHERE t.endpoint_id = %(id)s) AS has_downtimes
+    FROM
+        (
+            SELECT
+                count(*) AS total,
+                count(*) FILTER (WHERE is_retrying) AS retrying,
+                min(occurred_at) AS oldest_at,
+                count(retry_occurred_at) AS later_retries,
+                min(retry_occurred_at) AS oldest_retry_at
+            FROM ({_LIST_PENDING}) AS found
+        ) AS pending,
+        (
+            SELECT count(*) AS total, min(occurred_at) AS oldest_at
+            FROM ({_LIST_FAILED.format(id="%(id)s", after="%(dismissed_at)s")}) AS found
+        ) AS failed
+"""
 _COLUMN_TYPES: Final = {"id": "bigint", "dismissed_at": "timestamptz", "cutoff": "timestamptz"}
 
 
@@ -114,7 +145,7 @@ def count_deliveries(
             for endpoint in endpoints
         ]
         params = {"now": now, "soon": now + MIN_RETRY_DELAY, "limit": MAX_COUNTED}
-        found = tx.query_union(_COUNTS_SQL, params, (_COLUMN_TYPES, rows))
+        found = tx.query_union(_COUNT_DELIVERIES, params, (_COLUMN_TYPES, rows))
         return {
             key: DeliveryCounts(
                 pending=pending,
@@ -138,25 +169,61 @@ _ACTIVE_CONDITIONS: Final = (
 )
 # The endpoints that have such a delivery. The query reads the first pending delivery of each endpoint, and
 # negates the endpoint's ID if that one is waiting. Filtering instead would scan all the waiting deliveries.
-PENDING_ENDPOINTS_SQL: Final = f"""SELECT id FROM (
-WITH RECURSIVE found (id) AS (SELECT CAST(0 AS bigint) UNION ALL
-SELECT (SELECT CASE WHEN {" OR ".join(_ACTIVE_CONDITIONS)} THEN endpoint_id ELSE -endpoint_id END
- FROM webhooks_app_delivery WHERE state = '{PENDING}' AND endpoint_id > abs(found.id)
- ORDER BY endpoint_id, priority, due_at, id LIMIT 1) FROM found WHERE found.id IS NOT NULL)
-SELECT id FROM found WHERE id > 0) AS endpoints"""
-_ROWS_SQL: Final = f"""SELECT * FROM (SELECT {_IS_RETRYING_SQL} AS is_retrying FROM webhooks_app_delivery
-WHERE {{endpoints}} AND state = '{PENDING}' AND {{condition}} ORDER BY endpoint_id, priority, due_at, id
-LIMIT %(limit)s) AS part"""
-_TOTALS_SQL: Final = f"""WITH active AS ({PENDING_ENDPOINTS_SQL} LIMIT %(limit)s)
-SELECT count(*), count(*) FILTER (WHERE is_retrying) FROM ({{rows}} LIMIT %(limit)s) AS pending"""
+PENDING_ENDPOINTS_SQL: Final = f"""
+    SELECT id
+    FROM (
+        WITH RECURSIVE found (id) AS (
+            SELECT CAST(0 AS bigint)
+            UNION ALL
+            SELECT (
+                SELECT CASE WHEN {" OR ".join(_ACTIVE_CONDITIONS)} THEN endpoint_id ELSE -endpoint_id END
+                FROM webhooks_app_delivery
+                WHERE state = '{PENDING}'
+                    AND endpoint_id > abs(found.id)
+                ORDER BY endpoint_id, priority, due_at, id
+                LIMIT 1
+            )
+            FROM found
+            WHERE found.id IS NOT NULL
+        )
+        SELECT id
+        FROM found
+        WHERE id > 0
+    ) AS endpoints
+"""
+_LIST_ACTIVE_RANGE: Final = f"""
+    SELECT *
+    FROM (
+        SELECT {_IS_RETRYING_SQL} AS is_retrying
+        FROM webhooks_app_delivery
+        WHERE {{endpoints}}
+            AND state = '{PENDING}'
+            AND {{condition}}
+        ORDER BY endpoint_id, priority, due_at, id
+        LIMIT %(limit)s
+    ) AS part
+"""
+_COUNT_ALL_PENDING: Final = f"""
+    WITH active AS (
+        {PENDING_ENDPOINTS_SQL}
+        LIMIT %(limit)s
+    )
+    SELECT count(*), count(*) FILTER (WHERE is_retrying)
+    FROM (
+        {{rows}}
+        LIMIT %(limit)s
+    ) AS pending
+"""
 
 
 def count_all_pending(alias: str, now: datetime, limit: int) -> tuple[int, int]:
     """Count up to `limit` pending deliveries of all endpoints, and those of them that are retrying."""
     with open_cursor(alias) as tx:
         endpoints = tx.dialect.in_subquery_sql("endpoint_id", "SELECT id FROM active")
-        parts = [_ROWS_SQL.format(endpoints=endpoints, condition=part) for part in _ACTIVE_CONDITIONS]
-        tx.execute(_TOTALS_SQL.format(rows=" UNION ALL ".join(parts)), {"now": now, "limit": limit})
+        parts = [
+            _LIST_ACTIVE_RANGE.format(endpoints=endpoints, condition=part) for part in _ACTIVE_CONDITIONS
+        ]
+        tx.execute(_COUNT_ALL_PENDING.format(rows=" UNION ALL ".join(parts)), {"now": now, "limit": limit})
         pending, retrying = tx.fetchone()
         return pending, retrying
 
@@ -167,25 +234,50 @@ def build_pending_filter(alias: str, now: datetime) -> Q:
     return Q(pk__in=RawSQL(*query))  # noqa: S611
 
 
-_WITH_PENDING_SQL: Final = f"""SELECT s.endpoint_id FROM webhooks_app_endpointstate s
-WHERE s.endpoint_id IN %(endpoint_ids)s AND (SELECT 1 FROM webhooks_app_delivery d
- WHERE d.endpoint_id = s.endpoint_id AND d.state = '{PENDING}'
- ORDER BY d.priority, d.due_at, d.id LIMIT 1) IS NOT NULL"""
-_NEWEST_FAILED_SQL: Final = f"""SELECT id FROM (SELECT d.id, d.occurred_at, d.event_id
- FROM webhooks_app_delivery d WHERE {FAILED_AFTER_SQL.format(id="%(id)s", after="%(finished_after)s")}
- AND CASE WHEN d.occurred_at >= %(since)s THEN d.occurred_at <= %(end)s
- ELSE {_DELIVER_AT_SQL} BETWEEN %(since)s AND %(end)s END
- ORDER BY d.endpoint_id DESC, d.finished_at DESC {HIDDEN_LIMIT_SQL}) AS failed
-ORDER BY occurred_at DESC, event_id DESC LIMIT %(max_listed)s"""
-_FIRST_FAILED_SQL: Final = f"""SELECT t.occurred_at FROM webhooks_app_delivery t
-WHERE t.endpoint_id >= %(endpoint_id)s AND t.endpoint_id <= %(endpoint_id)s AND {DEAD_CONDITION_SQL}
-ORDER BY t.endpoint_id, t.event_id LIMIT 1"""
+_FIND_ENDPOINTS_WITH_PENDING: Final = f"""
+    SELECT s.endpoint_id
+    FROM webhooks_app_endpointstate s
+    WHERE s.endpoint_id IN %(endpoint_ids)s
+        AND (
+            SELECT 1
+            FROM webhooks_app_delivery d
+            WHERE d.endpoint_id = s.endpoint_id
+                AND d.state = '{PENDING}'
+            ORDER BY d.priority, d.due_at, d.id
+            LIMIT 1
+        ) IS NOT NULL
+"""
+_LIST_NEWEST_FAILED: Final = f"""
+    SELECT id
+    FROM (
+        SELECT d.id, d.occurred_at, d.event_id
+        FROM webhooks_app_delivery d
+        WHERE {FAILED_AFTER_SQL.format(id="%(id)s", after="%(finished_after)s")}
+            AND CASE
+                WHEN d.occurred_at >= %(since)s THEN d.occurred_at <= %(end)s
+                ELSE {_DELIVER_AT_SQL} BETWEEN %(since)s AND %(end)s
+            END
+        ORDER BY d.endpoint_id DESC, d.finished_at DESC
+        {HIDDEN_LIMIT_SQL}
+    ) AS failed
+    ORDER BY occurred_at DESC, event_id DESC
+    LIMIT %(max_listed)s
+"""
+_FIND_FIRST_FAILED: Final = f"""
+    SELECT t.occurred_at
+    FROM webhooks_app_delivery t
+    WHERE t.endpoint_id >= %(endpoint_id)s
+        AND t.endpoint_id <= %(endpoint_id)s
+        AND {DEAD_CONDITION_SQL}
+    ORDER BY t.endpoint_id, t.event_id
+    LIMIT 1
+"""
 
 
 def select_with_pending(alias: str, endpoint_ids: Sequence[int]) -> list[int]:
     """Return the IDs of the endpoints that have a pending delivery. This is faster than counting."""
     with open_cursor(alias) as tx:
-        return [pk for (pk,) in tx.query(_WITH_PENDING_SQL, {"endpoint_ids": endpoint_ids})]
+        return [pk for (pk,) in tx.query(_FIND_ENDPOINTS_WITH_PENDING, {"endpoint_ids": endpoint_ids})]
 
 
 def list_newest_failed(
@@ -204,7 +296,7 @@ def list_newest_failed(
         "max_listed": limit,
     }
     with open_cursor(alias) as tx:
-        ids = [pk for (pk,) in tx.query(_NEWEST_FAILED_SQL, params)]
+        ids = [pk for (pk,) in tx.query(_LIST_NEWEST_FAILED, params)]
     rows = Delivery.objects.using(alias).filter(pk__in=ids).select_related("event").defer("event__body")
     return list(rows.order_by("-occurred_at", "-event_id"))
 
@@ -212,17 +304,31 @@ def list_newest_failed(
 def find_first_failed_time(alias: str, endpoint_id: int) -> datetime | None:
     """Return when the first event occurred whose delivery to the endpoint failed or was canceled."""
     with open_cursor(alias) as tx:
-        rows = list(tx.query(_FIRST_FAILED_SQL, {"endpoint_id": endpoint_id}))
+        rows = list(tx.query(_FIND_FIRST_FAILED, {"endpoint_id": endpoint_id}))
         return tx.dialect.parse_datetime(rows[0][0]) if rows else None
 
 
 # The endpoints that have a failed delivery or a downtime which is neither dismissed nor ignored.
-_REPORTED_ENDPOINTS_SQL: Final = f"""SELECT v.id FROM (SELECT endpoint_id AS id,
- CASE WHEN dismissed_at > ignored_at THEN dismissed_at ELSE COALESCE(ignored_at, dismissed_at, %(epoch)s) END
- AS dismissed_at FROM webhooks_app_endpointstate) AS v
-WHERE ({_FAILED_SQL.format(id="v.id", after="v.dismissed_at")}) IS NOT NULL
-OR EXISTS (SELECT 1 FROM webhooks_app_downtime t
- WHERE t.endpoint_id = v.id AND t.until > v.dismissed_at AND t.until > %(cutoff)s)"""
+_FIND_REPORTED_ENDPOINTS: Final = f"""
+    SELECT v.id
+    FROM (
+        SELECT
+            endpoint_id AS id,
+            CASE
+                WHEN dismissed_at > ignored_at THEN dismissed_at
+                ELSE COALESCE(ignored_at, dismissed_at, %(epoch)s)
+            END AS dismissed_at
+        FROM webhooks_app_endpointstate
+    ) AS v
+    WHERE ({_LIST_FAILED.format(id="v.id", after="v.dismissed_at")}) IS NOT NULL
+        OR EXISTS (
+            SELECT 1
+            FROM webhooks_app_downtime t
+            WHERE t.endpoint_id = v.id
+                AND t.until > v.dismissed_at
+                AND t.until > %(cutoff)s
+        )
+"""
 
 
 def build_missed_filter(alias: str, cutoff: datetime) -> Q:
@@ -231,5 +337,5 @@ def build_missed_filter(alias: str, cutoff: datetime) -> Q:
     It uses one `cutoff` for all tenants, and does not read the events of a downtime.
     """
     params = {"cutoff": cutoff, "epoch": EPOCH, "limit": 1}
-    query = get_dialect(connections[alias]).bind(_REPORTED_ENDPOINTS_SQL, params)
+    query = get_dialect(connections[alias]).bind(_FIND_REPORTED_ENDPOINTS, params)
     return Q(pk__in=RawSQL(*query))  # noqa: S611

@@ -46,18 +46,47 @@ _QUEUED_DUE_TIMES: Final = [
     name for name, priority in FIRST_DUE_TIMES.items() if priority in QUEUED_PRIORITIES
 ]
 # The first due time of one priority. See `build_first_due_queries()`.
-_FIRST_DUE_SQL: Final = f"""(SELECT d.due_at FROM webhooks_app_delivery d WHERE d.endpoint_id = s.endpoint_id
-AND d.state = '{PENDING}' AND d.priority = {{}} AND d.due_at IS NOT NULL ORDER BY d.due_at, d.id LIMIT 1)"""
+_READ_FIRST_DUE: Final = f"""
+    SELECT d.due_at
+    FROM webhooks_app_delivery d
+    WHERE d.endpoint_id = s.endpoint_id
+        AND d.state = '{PENDING}'
+        AND d.priority = {{priority}}
+        AND d.due_at IS NOT NULL
+    ORDER BY d.due_at, d.id
+    LIMIT 1
+"""
 _IS_OVERDUE_SQL: Final = " OR ".join(
-    f"{_FIRST_DUE_SQL.format(priority)} <= %(cutoff)s" for priority in Delivery.Priority.values
+    f"({_READ_FIRST_DUE.format(priority=priority)}) <= %(cutoff)s" for priority in Delivery.Priority.values
 )
-_IS_UNSCHEDULED_SQL: Final = f"""(SELECT 1 FROM webhooks_app_delivery d WHERE d.endpoint_id = s.endpoint_id
-AND d.state = '{PENDING}' AND d.priority < {Delivery.Priority.DELAYED}
-ORDER BY d.priority, d.due_at, d.id LIMIT 1) IS NOT NULL
-AND COALESCE({", ".join(_FIRST_DUE_SQL.format(priority) for priority in QUEUED_PRIORITIES)}) IS NULL"""
-_SUSPECTS_SQL: Final = f"""SELECT s.endpoint_id FROM webhooks_app_endpointstate s
-WHERE {{endpoints}} AND (s.progress_at IS NULL OR s.progress_at <= %(cutoff)s)
-AND (s.blocked_at <= %(cutoff)s OR {_IS_OVERDUE_SQL} OR ({_IS_UNSCHEDULED_SQL})) ORDER BY s.endpoint_id"""
+_QUEUED_DUE_TIMES_SQL: Final = ", ".join(
+    f"({_READ_FIRST_DUE.format(priority=priority)})" for priority in QUEUED_PRIORITIES
+)
+# The endpoints without recent progress that are blocked, have an overdue delivery, or have queued deliveries
+# of which none has a due time.
+_FIND_SUSPECTS: Final = f"""
+    SELECT s.endpoint_id
+    FROM webhooks_app_endpointstate s
+    WHERE {{endpoints}}
+        AND (s.progress_at IS NULL OR s.progress_at <= %(cutoff)s)
+        AND (
+            s.blocked_at <= %(cutoff)s
+            OR {_IS_OVERDUE_SQL}
+            OR (
+                (
+                    SELECT 1
+                    FROM webhooks_app_delivery d
+                    WHERE d.endpoint_id = s.endpoint_id
+                        AND d.state = '{PENDING}'
+                        AND d.priority < {Delivery.Priority.DELAYED}
+                    ORDER BY d.priority, d.due_at, d.id
+                    LIMIT 1
+                ) IS NOT NULL
+                AND COALESCE({_QUEUED_DUE_TIMES_SQL}) IS NULL
+            )
+        )
+    ORDER BY s.endpoint_id
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +121,7 @@ def _find_suspects(alias: str, now: datetime, endpoint_ids: Collection[int] | No
         if endpoint_ids is None:
             endpoints = tx.dialect.in_subquery_sql("s.endpoint_id", PENDING_ENDPOINTS_SQL)
         params = {"endpoint_ids": endpoint_ids, "now": now, "cutoff": now - STALL_PERIOD}
-        return [pk for (pk,) in tx.query(_SUSPECTS_SQL.format(endpoints=endpoints), params)]
+        return [pk for (pk,) in tx.query(_FIND_SUSPECTS.format(endpoints=endpoints), params)]
 
 
 def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:

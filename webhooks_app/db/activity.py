@@ -6,15 +6,27 @@ from typing import Any, Final
 
 # A session counts as working while it runs a statement and does not wait for its client. COPY can wait for a
 # slow client, and `executemany()` is idle between its statements.
-_SESSION_SQL: Final = """SELECT (state NOT LIKE 'idle%%' AND wait_event_type IS DISTINCT FROM 'Client')
-OR (state = 'active' AND query ILIKE 'COPY%%')
-OR state_change > clock_timestamp() - %(recent_seconds)s * interval '1 second'
-FROM pg_stat_activity WHERE pid = %(pid)s AND usename = session_user"""
+_CHECK_SESSION: Final = """
+    SELECT (state NOT LIKE 'idle%%' AND wait_event_type IS DISTINCT FROM 'Client')
+        OR (state = 'active' AND query ILIKE 'COPY%%')
+        OR state_change > clock_timestamp() - %(recent_seconds)s * interval '1 second'
+    FROM pg_stat_activity
+    WHERE pid = %(pid)s
+        AND usename = session_user
+"""
 # A pooler hides the session's process ID. Any running statement that started with the call may be the one.
-_SIMILAR_SQL: Final = """SELECT EXISTS (SELECT 1 FROM pg_stat_activity
-WHERE datname = current_database() AND usename = session_user AND pid <> pg_backend_pid()
-AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
-AND abs(extract(epoch FROM clock_timestamp() - query_start) - %(waited_seconds)s) < %(tolerance)s)"""
+_FIND_SIMILAR_STATEMENT: Final = """
+    SELECT EXISTS (
+        SELECT 1
+        FROM pg_stat_activity
+        WHERE datname = current_database()
+            AND usename = session_user
+            AND pid <> pg_backend_pid()
+            AND state = 'active'
+            AND wait_event_type IS DISTINCT FROM 'Client'
+            AND abs(extract(epoch FROM clock_timestamp() - query_start) - %(waited_seconds)s) < %(tolerance)s
+    )
+"""
 # Activity within this share of the wait counts as recent.
 _RECENT_SHARE: Final = 0.1
 # How far the start of a statement may be from the start of the call, for example because of a pooler's queue.
@@ -38,10 +50,11 @@ def is_server_working(probe: Any, backend_pid: int, *, since: float) -> bool:
         with closing(probe.connection), probe.connection.cursor() as cursor:
             waited_seconds = time.monotonic() - since
             recent_seconds = min(_RECENT_SHARE * waited_seconds, 2.0)
-            cursor.execute(_SESSION_SQL, {"recent_seconds": recent_seconds, "pid": backend_pid})
+            cursor.execute(_CHECK_SESSION, {"recent_seconds": recent_seconds, "pid": backend_pid})
             if (row := cursor.fetchone()) is None:
                 cursor.execute(
-                    _SIMILAR_SQL, {"waited_seconds": waited_seconds, "tolerance": START_TOLERANCE_SECONDS}
+                    _FIND_SIMILAR_STATEMENT,
+                    {"waited_seconds": waited_seconds, "tolerance": START_TOLERANCE_SECONDS},
                 )
                 row = cursor.fetchone()
             return bool(row[0])

@@ -15,10 +15,21 @@ from django.db.models import Q, QuerySet
 
 CHUNK_SIZE: Final = 1_000
 
-_BOUNDARIES_SQL: Final = """SELECT id, position FROM (
-SELECT id, row_number() OVER newest AS position, lead(id) OVER newest AS next_id FROM ({}) AS selected
-WINDOW newest AS (ORDER BY id DESC)) AS numbered
-WHERE position = 1 OR position %% %s = 0 OR next_id IS NULL ORDER BY position"""
+_FIND_BOUNDARIES: Final = """
+    SELECT id, position
+    FROM (
+        SELECT
+            id,
+            row_number() OVER newest AS position,
+            lead(id) OVER newest AS next_id
+        FROM ({rows}) AS selected
+        WINDOW newest AS (ORDER BY id DESC)
+    ) AS numbered
+    WHERE position = 1
+        OR position %% %s = 0
+        OR next_id IS NULL
+    ORDER BY position
+"""
 
 
 class ChunkPlan(NamedTuple):
@@ -41,7 +52,7 @@ def plan_chunks(rows: QuerySet[Any], limit: int) -> ChunkPlan:
     except EmptyResultSet:
         return ChunkPlan(0, ())
     with connections[rows.db].cursor() as cursor:
-        cursor.execute(_BOUNDARIES_SQL.format(sql), [*params, CHUNK_SIZE])
+        cursor.execute(_FIND_BOUNDARIES.format(rows=sql), [*params, CHUNK_SIZE])
         positions = dict(cursor.fetchall())
     return ChunkPlan(max(positions.values(), default=0), list(positions))
 

@@ -75,9 +75,15 @@ def _compare_keys(columns: Sequence[str], key: Key, lookup: str, last_lookup: st
 # the (owner, key) index. With an equality condition, the planner may scan the rows of all owners backward,
 # which is slow if this owner has no recent rows. The range has only one upper bound, because PostgreSQL would
 # start the scan at the wider of two, and would expect so few rows that it might read and sort them all.
-_NEWEST_ROWS_SQL = """SELECT t.{owner}, t.id, t.{key} FROM {table} AS t
-WHERE t.{owner} >= %(owner)s AND {upper_bound} AND {only}
-ORDER BY t.{owner} DESC, t.{key} DESC LIMIT %(count)s"""
+_LIST_NEWEST_ROWS = """
+    SELECT t.{owner}, t.id, t.{key}
+    FROM {table} AS t
+    WHERE t.{owner} >= %(owner)s
+        AND {upper_bound}
+        AND {only}
+    ORDER BY t.{owner} DESC, t.{key} DESC
+    LIMIT %(count)s
+"""
 
 
 class _OwnedRow(NamedTuple):
@@ -112,7 +118,7 @@ def fetch_newest_per_owner(
     with open_cursor(alias) as tx:
         for owner_column, owner_ids in owners.items():
             before_last = f"(t.{owner_column}, t.{key}) <= (%(owner)s, %(last)s)"
-            query = _NEWEST_ROWS_SQL.format(
+            query = _LIST_NEWEST_ROWS.format(
                 table=model._meta.db_table,
                 owner=owner_column,
                 key=key,

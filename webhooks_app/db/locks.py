@@ -38,8 +38,12 @@ def request_lock(tx: Tx, name: str) -> Deferred[datetime | None]:
     or if the lock's row does not exist.
     """
     rows = tx.query(
-        f"""SELECT {tx.dialect.now_sql} FROM webhooks_app_pipelinelock
-        WHERE name = %(name)s {tx.dialect.try_lock_sql}""",
+        f"""
+        SELECT {tx.dialect.now_sql}
+        FROM webhooks_app_pipelinelock
+        WHERE name = %(name)s
+        {tx.dialect.try_lock_sql}
+        """,
         {"name": name},
     )
     return lambda: next((transactions.parse_db_time(now) for (now,) in rows), None)
@@ -106,8 +110,11 @@ def set_lock_value(tx: Tx, name: str, value: int) -> None:
 
 def _create_lock_row(tx: Tx, name: str) -> None:
     tx.execute(
-        """INSERT INTO webhooks_app_pipelinelock (name, value) VALUES (%(name)s, 0)
-        ON CONFLICT (name) DO NOTHING""",
+        """
+        INSERT INTO webhooks_app_pipelinelock (name, value)
+        VALUES (%(name)s, 0)
+        ON CONFLICT (name) DO NOTHING
+        """,
         {"name": name},
     )
 

@@ -18,7 +18,11 @@ def read_marks(alias: str, *names: str) -> dict[str, datetime]:
 def set_mark(tx: Tx, name: str, at: datetime) -> None:
     """Store a time. The row stays locked until the transaction ends."""
     tx.execute(
-        """INSERT INTO webhooks_app_pipelinelock (name, value) VALUES (%(name)s, %(value)s)
-        ON CONFLICT (name) DO UPDATE SET value = excluded.value""",
+        """
+        INSERT INTO webhooks_app_pipelinelock (name, value)
+        VALUES (%(name)s, %(value)s)
+        ON CONFLICT (name) DO UPDATE
+        SET value = excluded.value
+        """,
         {"name": name, "value": (at - _EPOCH) // timedelta(microseconds=1)},
     )

@@ -17,14 +17,26 @@ _is_waiting: ContextVar[bool] = ContextVar("webhooks_is_waiting", default=False)
 # The excluded parameters are those that Django and PgBouncer set on every connection, and those that
 # SET TRANSACTION leaves marked. PostgreSQL does not list custom parameters, such as `app.tenant`, so a row
 # security policy counts as a sign that the project sets one.
-_HAS_SESSION_STATE_SQL: Final = """SELECT current_user <> COALESCE(%s, session_user)
-OR EXISTS (SELECT FROM pg_cursors WHERE is_holdable)
-OR EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid())
-OR pg_my_temp_schema() <> 0
-OR EXISTS (SELECT FROM pg_policy)
-OR EXISTS (SELECT FROM pg_settings WHERE source = 'session'
-    AND name NOT IN ('TimeZone', 'application_name', 'client_encoding',
-    'transaction_isolation', 'transaction_read_only', 'transaction_deferrable'))"""
+_DETECT_SESSION_STATE: Final = """
+    SELECT current_user <> COALESCE(%s, session_user)
+        OR EXISTS (SELECT FROM pg_cursors WHERE is_holdable)
+        OR EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid())
+        OR pg_my_temp_schema() <> 0
+        OR EXISTS (SELECT FROM pg_policy)
+        OR EXISTS (
+            SELECT
+            FROM pg_settings
+            WHERE source = 'session'
+                AND name NOT IN (
+                    'TimeZone',
+                    'application_name',
+                    'client_encoding',
+                    'transaction_isolation',
+                    'transaction_read_only',
+                    'transaction_deferrable'
+                )
+        )
+"""
 
 
 @contextmanager
@@ -61,6 +73,6 @@ def _is_in_use(connection: Any) -> bool:
         return False
     role = connection.settings_dict["OPTIONS"].get("assume_role")
     has_state = fetch_optional_value(
-        connection, _HAS_SESSION_STATE_SQL, [role], purpose="return pooled connections early"
+        connection, _DETECT_SESSION_STATE, [role], purpose="return pooled connections early"
     )
     return has_state is not False

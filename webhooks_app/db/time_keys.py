@@ -44,13 +44,45 @@ _INSERTION_TIMES: Final[dict[type[Model], _InsertionTime]] = {
 }
 # The result is `low`, and the first existing key after the sample that follows it. Each step halves `size`,
 # and advances `low` if the rows in the middle are older than the time.
-_SEARCH_SQL: Final = """WITH RECURSIVE step(low, size) AS (
-SELECT (SELECT min(id) FROM {table}) - 1, (SELECT max(id) FROM {table}) - (SELECT min(id) FROM {table}) + 1
-UNION ALL SELECT CASE WHEN (SELECT max(sample.at) FROM (SELECT {time} AS at FROM {table}
-WHERE id >= low + size / 2 ORDER BY id LIMIT {count}) AS sample) < %(time)s THEN low + size / 2 ELSE low END,
-size - size / 2 FROM step WHERE size > {count})
-SELECT low, (SELECT id FROM {table} WHERE id >= low + size AND {time} >= %(time)s ORDER BY id LIMIT 1)
-FROM step ORDER BY size LIMIT 1"""
+_SEARCH_KEYS: Final = """
+    WITH RECURSIVE step(low, size) AS (
+        SELECT
+            (SELECT min(id) FROM {table}) - 1,
+            (SELECT max(id) FROM {table}) - (SELECT min(id) FROM {table}) + 1
+        UNION ALL
+        SELECT
+            CASE
+                WHEN (
+                    SELECT max(sample.at)
+                    FROM (
+                        SELECT {time} AS at
+                        FROM {table}
+                        WHERE id >= low + size / 2
+                        ORDER BY id
+                        LIMIT {count}
+                    ) AS sample
+                ) < %(time)s
+                THEN low + size / 2
+                ELSE low
+            END,
+            size - size / 2
+        FROM step
+        WHERE size > {count}
+    )
+    SELECT
+        low,
+        (
+            SELECT id
+            FROM {table}
+            WHERE id >= low + size
+                AND {time} >= %(time)s
+            ORDER BY id
+            LIMIT 1
+        )
+    FROM step
+    ORDER BY size
+    LIMIT 1
+"""
 
 
 class KeyRange(NamedTuple):
@@ -87,7 +119,7 @@ def _clamp(time: datetime) -> datetime:
 
 def _search(alias: str, model: type[Model], time_sql: str, time: datetime) -> tuple[int | None, int | None]:
     with open_cursor(alias) as tx:
-        sql = _SEARCH_SQL.format(table=model._meta.db_table, time=time_sql, count=SAMPLE_SIZE)
+        sql = _SEARCH_KEYS.format(table=model._meta.db_table, time=time_sql, count=SAMPLE_SIZE)
         tx.execute(sql, {"time": time})
         older_key, newer_key = tx.fetchone()
     return older_key, newer_key

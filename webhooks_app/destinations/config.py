@@ -162,15 +162,22 @@ _JSON_FIELDS: Final = frozenset(
 )
 # Every pull runs this query, and the ORM would take longer to build it than the database takes to run it.
 # The join repeats the IDs, or a plan that was made while the tables were small would read all secrets.
-_CONFIGS_SQL: Final = f"""SELECT {", ".join(f"e.{name}" for name in _EndpointRow._fields)},
-s.version, s.scheme, s.sealed, s.expires_at FROM webhooks_app_endpoint e
-LEFT JOIN webhooks_app_endpointsecret s ON s.endpoint_id = e.id AND s.endpoint_id IN %(ids)s
-WHERE e.id IN %(ids)s"""
+_READ_CONFIGS: Final = f"""
+    SELECT
+        {", ".join(f"e.{name}" for name in _EndpointRow._fields)},
+        s.version,
+        s.scheme,
+        s.sealed,
+        s.expires_at
+    FROM webhooks_app_endpoint e
+    LEFT JOIN webhooks_app_endpointsecret s ON s.endpoint_id = e.id AND s.endpoint_id IN %(ids)s
+    WHERE e.id IN %(ids)s
+"""
 
 
 def load_configs(alias: str, endpoint_ids: Collection[int]) -> dict[int, EndpointConfig]:
     """Load endpoints and their secrets in one query. IDs that no longer exist are omitted."""
-    rows = fetch_rows(alias, _CONFIGS_SQL, {"ids": endpoint_ids})
+    rows = fetch_rows(alias, _READ_CONFIGS, {"ids": endpoint_ids})
     dialect = get_dialect(connections[alias])
     secrets: dict[tuple[Any, ...], list[_SecretRow]] = {}
     for *columns, version, scheme, sealed, expires_at in rows:

@@ -12,10 +12,14 @@ from .urls import encode_punctuation
 
 _TABLE: Final = "django_webhook_webhook"
 _EVENT_TABLE: Final = "django_webhook_webhookevent"
-_WEBHOOKS_SQL: Final = f"SELECT id, uuid, url, active FROM {_TABLE} ORDER BY id"
-_SECRETS_SQL: Final = "SELECT webhook_id, token FROM django_webhook_webhooksecret ORDER BY id"
-_TOPICS_SQL: Final = """SELECT link.webhook_id, topic.name FROM django_webhook_webhook_topics link
-JOIN django_webhook_webhooktopic topic ON topic.id = link.webhooktopic_id ORDER BY topic.name"""
+_READ_WEBHOOKS: Final = f"SELECT id, uuid, url, active FROM {_TABLE} ORDER BY id"
+_READ_SECRETS: Final = "SELECT webhook_id, token FROM django_webhook_webhooksecret ORDER BY id"
+_READ_TOPICS: Final = """
+    SELECT link.webhook_id, topic.name
+    FROM django_webhook_webhook_topics link
+    JOIN django_webhook_webhooktopic topic ON topic.id = link.webhooktopic_id
+    ORDER BY topic.name
+"""
 
 
 def read_django_webhook(alias: str) -> list[Record]:
@@ -25,9 +29,9 @@ def read_django_webhook(alias: str) -> list[Record]:
     if _TABLE not in connections[alias].introspection.table_names():
         raise SourceError(f'The database "{alias}" has no table {_TABLE}. Select another with --database.')
     with connections[alias].cursor() as cursor:
-        cursor.execute(_WEBHOOKS_SQL)
+        cursor.execute(_READ_WEBHOOKS)
         webhooks = cursor.fetchall()
-        secrets, topics = _group_by_webhook(cursor, _SECRETS_SQL), _group_by_webhook(cursor, _TOPICS_SQL)
+        secrets, topics = _group_by_webhook(cursor, _READ_SECRETS), _group_by_webhook(cursor, _READ_TOPICS)
         body_format = "django-webhook2" if _has_fork_columns(alias, cursor) else "django-webhook"
     return [
         Record(

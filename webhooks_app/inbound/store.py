@@ -29,8 +29,10 @@ _COLUMN_TYPES: Final = get_column_types(
     "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint",
 )
 # `repeats` is the number of duplicates that were received for an event.
-_COUNT_DUPLICATE_SQL: Final = """ON CONFLICT (event_id, provider, tenant_id)
-DO UPDATE SET repeats = webhooks_app_inboundevent.repeats + 1"""
+_COUNT_DUPLICATE_SQL: Final = """
+    ON CONFLICT (event_id, provider, tenant_id) DO UPDATE
+    SET repeats = webhooks_app_inboundevent.repeats + 1
+"""
 
 
 def parse_events(provider: Provider, request: InboundRequest) -> list[ProviderEvent]:

@@ -16,8 +16,12 @@ from .tolerant_json import TolerantJsonModel
 # An SQL assignment that copies the time at which a delivery failed to `previously_failed_at`, before
 # `finished_at` is overwritten. Include it in every update that makes a delivery pending again or marks it as
 # delivered.
-KEEP_FAILURE_TIME = """previously_failed_at = COALESCE(previously_failed_at,
-CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at END)"""
+KEEP_FAILURE_TIME = """
+    previously_failed_at = COALESCE(
+        previously_failed_at,
+        CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at END
+    )
+"""
 
 
 class Delivery(models.Model):

@@ -41,11 +41,29 @@ _QUERIES: Final = {
     "job": "SELECT state, done, skipped FROM webhooks_app_job WHERE id IN %(ids)s",
     "delivery": "SELECT state, attempts FROM webhooks_app_delivery WHERE id IN %(ids)s",
     # The range and the order keep the planner on the (endpoint, event) index.
-    "endpoints": """SELECT enabled, paused_at, tested_at, dismissed_at, progress_at, delivered, retried,
-    failed, dead_lettered, (SELECT d.event_id FROM webhooks_app_delivery d
-     WHERE d.endpoint_id >= s.endpoint_id AND d.endpoint_id <= s.endpoint_id
-     ORDER BY d.endpoint_id DESC, d.event_id DESC LIMIT 1)
-    FROM webhooks_app_endpointstate s WHERE s.endpoint_id IN %(ids)s ORDER BY s.endpoint_id""",
+    "endpoints": """
+        SELECT
+            enabled,
+            paused_at,
+            tested_at,
+            dismissed_at,
+            progress_at,
+            delivered,
+            retried,
+            failed,
+            dead_lettered,
+            (
+                SELECT d.event_id
+                FROM webhooks_app_delivery d
+                WHERE d.endpoint_id >= s.endpoint_id
+                    AND d.endpoint_id <= s.endpoint_id
+                ORDER BY d.endpoint_id DESC, d.event_id DESC
+                LIMIT 1
+            )
+        FROM webhooks_app_endpointstate s
+        WHERE s.endpoint_id IN %(ids)s
+        ORDER BY s.endpoint_id
+    """,
 }
 _STATE_FIELDS: Final = (
     *("enabled", "paused_at", "held_from", "tested_at", "dismissed_at", "health_warning"),

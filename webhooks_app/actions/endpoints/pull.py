@@ -32,8 +32,13 @@ _CONSUMER_FIELDS: Final = [
     if field.attname in {"id", "public_id", "kind", "tenant_id", "partner_id", "environment"}
 ]
 # Every request of a consumer runs this query, which the ORM would take longer to build than to run.
-_FIND_ENDPOINT: Final = f"""SELECT {", ".join(_CONSUMER_FIELDS)} FROM webhooks_app_endpoint
-WHERE public_id = %(id)s AND pull_token_sha256 = %(digest)s AND deleted_at IS NULL"""
+_FIND_ENDPOINT: Final = f"""
+    SELECT {", ".join(_CONSUMER_FIELDS)}
+    FROM webhooks_app_endpoint
+    WHERE public_id = %(id)s
+        AND pull_token_sha256 = %(digest)s
+        AND deleted_at IS NULL
+"""
 
 
 def clean_pull(value: object) -> bool:

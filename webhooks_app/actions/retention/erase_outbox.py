@@ -182,16 +182,25 @@ def _read_entries(
 
 # Each state of an entry has a partial index. One statement reads all three, because an entry can change its
 # state at any time. The range and the order keep the planner from following the primary key instead.
-_TENANT_ENTRIES_SQL: Final = """SELECT id FROM (SELECT id FROM webhooks_app_outboxentry WHERE {state}
-AND (tenant_id, id) > (%(tenant)s, %(after)s) AND tenant_id <= %(tenant)s
-ORDER BY tenant_id, id LIMIT %(count)s) AS part"""
+_LIST_KEYS_IN_STATE: Final = """
+    SELECT id
+    FROM (
+        SELECT id
+        FROM webhooks_app_outboxentry
+        WHERE {state}
+            AND (tenant_id, id) > (%(tenant)s, %(after)s)
+            AND tenant_id <= %(tenant)s
+        ORDER BY tenant_id, id
+        LIMIT %(count)s
+    ) AS part
+"""
 _ENTRY_STATES_SQL: Final = (
     "dispatched_at IS NULL AND set_aside_at IS NULL",
     "set_aside_at IS NOT NULL",
     "dispatched_at IS NOT NULL AND tenant_id IS NOT NULL",
 )
-_TENANT_KEYS_SQL: Final = (
-    " UNION ".join(_TENANT_ENTRIES_SQL.format(state=state) for state in _ENTRY_STATES_SQL)
+_LIST_TENANT_KEYS: Final = (
+    " UNION ".join(_LIST_KEYS_IN_STATE.format(state=state) for state in _ENTRY_STATES_SQL)
     + " ORDER BY id LIMIT %(count)s"
 )
 
@@ -201,7 +210,7 @@ def _scan_tenant_entries(
 ) -> ScanResult[MatchingEntry]:
     """Return the matches among the tenant's next entries."""
     params = {"tenant": progress.criteria["tenant_id"], "after": after, "count": MAX_SCANNED_ROWS}
-    keys = [key for (key,) in tx.query(_TENANT_KEYS_SQL, params) if key <= last]
+    keys = [key for (key,) in tx.query(_LIST_TENANT_KEYS, params) if key <= last]
     found = _read_entries(tx, progress.criteria, progress.before, Q(InArray(F("pk"), keys)), limit=BATCH_SIZE)
     if len(found) == BATCH_SIZE:
         return ScanResult(found, found[-1].id)

@@ -20,9 +20,13 @@ MINUTE_RESOLUTION_PERIOD = timedelta(hours=1)
 MERGE_LOCK = "statistics"
 
 _COLUMNS = f"event_type, outcome, error, http_status, latency, count, {', '.join(Statistic.STATE_COLUMNS)}"
-_MERGE_SQL = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS})
-SELECT endpoint_id, %(hour)s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %(minute)s
-{ADD_ON_CONFLICT}"""
+_MERGE_MINUTE_INTO_HOUR = f"""
+    INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS})
+    SELECT endpoint_id, %(hour)s, {_COLUMNS}
+    FROM webhooks_app_statistic
+    WHERE at = %(minute)s
+    {ADD_ON_CONFLICT}
+"""
 
 
 def add_to_totals(run: PruneRun) -> Batches:
@@ -52,7 +56,7 @@ def _merge_minute(tx: Tx, minute: datetime) -> None:
     """Merge one minute. This has no effect if a concurrent run has already merged it."""
     acquire_lock(tx, name=MERGE_LOCK)
     if minute != _truncate_to_hour(minute):
-        tx.execute(_MERGE_SQL, {"hour": _truncate_to_hour(minute), "minute": minute})
+        tx.execute(_MERGE_MINUTE_INTO_HOUR, {"hour": _truncate_to_hour(minute), "minute": minute})
         # The base manager also includes the latency rows.
         Statistic._base_manager.using(tx.alias).filter(at=minute).delete()
     until = int((minute + MINUTE).timestamp())

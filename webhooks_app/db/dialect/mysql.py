@@ -30,11 +30,24 @@ class MySQL(Dialect):
     pending_outbox_sql = "webhooks_app_outboxentry FORCE INDEX (webhooks_outbox_by_tenant)"
     # Transaction IDs are not available, and entry IDs are not assigned in commit order. A snapshot therefore
     # lists the committed entries that await fan-out, as a JSON array of `[first ID, last ID]` ranges.
-    snapshot_sql = f"""SELECT COALESCE(CAST(JSON_ARRAYAGG(JSON_ARRAY(first_id, last_id)) AS CHAR), '[]') FROM
-    (SELECT min(id) AS first_id, max(id) AS last_id FROM
-    (SELECT id, id - ROW_NUMBER() OVER (ORDER BY id) AS missing FROM
-    (SELECT id FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL LIMIT {MAX_SNAPSHOT_ENTRIES})
-    AS waiting) AS numbered GROUP BY missing ORDER BY count(*) DESC LIMIT {MAX_SNAPSHOT_RANGES}) AS ranges"""
+    snapshot_sql = f"""
+        SELECT COALESCE(CAST(JSON_ARRAYAGG(JSON_ARRAY(first_id, last_id)) AS CHAR), '[]')
+        FROM (
+            SELECT min(id) AS first_id, max(id) AS last_id
+            FROM (
+                SELECT id, id - ROW_NUMBER() OVER (ORDER BY id) AS missing
+                FROM (
+                    SELECT id
+                    FROM webhooks_app_outboxentry
+                    WHERE dispatched_at IS NULL
+                    LIMIT {MAX_SNAPSHOT_ENTRIES}
+                ) AS waiting
+            ) AS numbered
+            GROUP BY missing
+            ORDER BY count(*) DESC
+            LIMIT {MAX_SNAPSHOT_RANGES}
+        ) AS ranges
+    """
 
     def _list_columns(self, names: Collection[str]) -> str:
         return ", ".join(names).replace('"', "`")
@@ -61,8 +74,12 @@ class MySQL(Dialect):
 
     def delete_from_outbox(self, ids: Collection[int]) -> Fragment:
         # With `id IN (...)`, DELETE can scan the table despite the hint.
-        statement = f"""DELETE webhooks_app_outboxentry FROM %(ids)s STRAIGHT_JOIN {self.outbox_by_id_sql}
-        WHERE id = v.entry_id"""
+        statement = f"""
+            DELETE webhooks_app_outboxentry
+            FROM %(ids)s
+            STRAIGHT_JOIN {self.outbox_by_id_sql}
+            WHERE id = v.entry_id
+        """
         rows = [(entry_id,) for entry_id in ids]
         return self.bind(statement, {"ids": self.values_table({"entry_id": "bigint"}, rows)})
 

@@ -108,8 +108,15 @@ class PostgreSQL(Dialect):
     ) -> Fragment:
         column_type = "text" if any(isinstance(value, str) for value in values) else "bigint"
         row = self.busy_row_sql(table, key, "wanted.value")
-        query = f"""SELECT found.* FROM (SELECT unnest(%s::{column_type}[]) AS value ORDER BY 1) AS wanted
-        CROSS JOIN LATERAL (SELECT {columns} {row} {lock_clause}) AS found"""
+        query = f"""
+            SELECT found.*
+            FROM (SELECT unnest(%s::{column_type}[]) AS value ORDER BY 1) AS wanted
+            CROSS JOIN LATERAL (
+                SELECT {columns}
+                {row}
+                {lock_clause}
+            ) AS found
+        """
         return Fragment(query, [format_array_literal(column_type, set(values))])
 
     def is_busy_row_sql(self, table: str, key: str, value: str, *, lock_clause: str = "") -> str:
@@ -119,10 +126,24 @@ class PostgreSQL(Dialect):
     def lock_and_update_sql(
         self, table: str, key: str, assignments: str, *, rows: str, only_if: str, lock_clause: str
     ) -> str:
-        return f"""WITH locked AS MATERIALIZED
-        (SELECT {key}, {only_if} AS needs_update FROM {table} WHERE {rows} ORDER BY {key} {lock_clause}),
-        updated AS (UPDATE {table} t SET {assignments} FROM locked
-        WHERE locked.needs_update AND t.{key} = LOOKUP(locked.{key})) SELECT {key} FROM locked"""
+        return f"""
+            WITH locked AS MATERIALIZED (
+                SELECT {key}, {only_if} AS needs_update
+                FROM {table}
+                WHERE {rows}
+                ORDER BY {key}
+                {lock_clause}
+            ),
+            updated AS (
+                UPDATE {table} t
+                SET {assignments}
+                FROM locked
+                WHERE locked.needs_update
+                    AND t.{key} = LOOKUP(locked.{key})
+            )
+            SELECT {key}
+            FROM locked
+        """
 
     def filter_json_array(self, column: str, values: Collection[str]) -> Fragment:
         if len(values) <= MAX_INDIVIDUAL_LOOKUPS:

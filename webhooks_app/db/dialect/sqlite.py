@@ -17,8 +17,12 @@ class SQLite(Dialect):
     snapshot_sql = "SELECT '0:' || (COALESCE(max(id), 0) + 1) || ':' FROM webhooks_app_outboxentry"
 
     def filter_json_array(self, column: str, values: Collection[str]) -> Fragment:
-        query = f"""SELECT json_group_array(value) FROM json_each({column})
-        WHERE type = 'text' AND value IN %(values)s"""
+        query = f"""
+            SELECT json_group_array(value)
+            FROM json_each({column})
+            WHERE type = 'text'
+                AND value IN %(values)s
+        """
         expression = f"CASE WHEN json_type({column}) = 'array' THEN ({query}) ELSE {column} END"
         return self.bind(expression, {"values": values})
 

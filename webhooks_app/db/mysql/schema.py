@@ -50,9 +50,12 @@ def create_tables(*, using: str, **_: Any) -> None:
             columns = _define_columns(connection, model)
             if table not in tables:
                 cursor.execute(
-                    f"""CREATE TABLE IF NOT EXISTS {table} ({", ".join([*columns.values(), *keys])})
-                    ENGINE = InnoDB ROW_FORMAT = DYNAMIC
-                    CHARACTER SET utf8mb4 COLLATE {get_collation(connection)}"""
+                    f"""
+                    CREATE TABLE IF NOT EXISTS {table} ({", ".join([*columns.values(), *keys])})
+                    ENGINE = InnoDB
+                    ROW_FORMAT = DYNAMIC
+                    CHARACTER SET utf8mb4 COLLATE {get_collation(connection)}
+                    """
                 )
             existing = {row.name for row in connection.introspection.get_table_description(cursor, table)}
             for name, definition in columns.items():

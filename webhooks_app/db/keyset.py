@@ -166,9 +166,9 @@ def limit_scan(queryset: QuerySet[Any], *keys: str) -> ScanLimiter:
     return bound_scan
 
 
-def find_previous_key(rows: QuerySet[Any], last: Any) -> Any:
-    """Return the highest primary key of the rows that is below `last`, if that is set, or else None."""
-    earlier = rows if last is None else rows.filter(pk__lt=last)
+def find_previous_key(rows: QuerySet[Any], before: Any) -> Any:
+    """Return the rows' highest primary key below `before`, or None. `before=None` sets no bound."""
+    earlier = rows if before is None else rows.filter(pk__lt=before)
     return earlier.order_by("-pk").values_list("pk", flat=True).first()
 
 

@@ -2,7 +2,7 @@
 
 Keys rise in the order in which rows are inserted, so a binary search finds the keys that were assigned at a
 given time. Rows whose own times differ from the time of their insertion can lie outside these keys. The
-caller must find them in another way, as `actions.deliveries.periods` does.
+caller must find them in another way, as `actions.deliveries.period_keys` does.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -125,11 +125,18 @@ def _search(alias: str, model: type[Model], time_sql: str, time: datetime) -> tu
     return older_key, newer_key
 
 
-def find_key_bounds(rows: QuerySet[Any], column: str = "pk") -> tuple[int, int] | None:
+class KeyBounds(NamedTuple):
+    """The lowest and the highest key of some rows. Both are inclusive."""
+
+    low: int
+    high: int
+
+
+def find_key_bounds(rows: QuerySet[Any], column: str = "pk") -> KeyBounds | None:
     """Return the lowest and the highest value of a column among rare rows, or None if there are no rows."""
     # Without the addition, the planner may follow the column's index through all other rows.
     bounds = rows.aggregate(low=Min(F(column) + 0), high=Max(F(column) + 0))
-    return None if bounds["low"] is None else (bounds["low"], bounds["high"])
+    return None if bounds["low"] is None else KeyBounds(**bounds)
 
 
 def build_key_filter(column: str, rows: QuerySet[Any], source_column: str = "pk") -> Q:
@@ -140,5 +147,5 @@ def build_key_filter(column: str, rows: QuerySet[Any], source_column: str = "pk"
     """
     keys = list(rows.order_by().values_list(source_column, flat=True)[: MAX_LISTED_KEYS + 1])
     if len(keys) > MAX_LISTED_KEYS and (bounds := find_key_bounds(rows, source_column)):
-        return KeyRange(bounds[0] - 1, bounds[1]).build_filter(column)
+        return KeyRange(bounds.low - 1, bounds.high).build_filter(column)
     return Q(InArray(F(column), keys)) if keys else Q(pk__in=())

@@ -47,27 +47,39 @@ class EventKeys:
     def find_next(self, after: int) -> int | None:
         """Return a key after `after` that none of the period's later events precedes. None means no event."""
         start = max(after, self.in_order.after)
-        key = find_next_key(self._events.filter(self.in_order.build_filter()), start)
-        if key is not None and after >= self.in_order.after:
-            return key
+        in_order_key = find_next_key(self._events.filter(self.in_order.build_filter()), start)
+        if in_order_key is not None and after >= self.in_order.after:
+            return in_order_key
+
         nearby = self._events.filter(self._build_period_filter(), pk__lte=after + NEARBY_KEYS)
         if (nearby_key := find_next_key(nearby, after)) is not None:
             return nearby_key
-        outliers = find_key_bounds(self._events.filter(self._build_outlier_filter(), pk__gt=after))
-        return min(filter(None, (key, outliers and outliers[0])), default=None)
+
+        candidates = []
+        if in_order_key is not None:
+            candidates.append(in_order_key)
+        outliers = self._events.filter(self._build_outlier_filter(), pk__gt=after)
+        if (outlier_bounds := find_key_bounds(outliers)) is not None:
+            candidates.append(outlier_bounds.low)
+        return min(candidates, default=None)
 
     def find_previous(self, last: int | None) -> int | None:
         """Return the highest key of the period's events that is not above `last`, or None."""
         if last is None:
-            last = find_previous_key(self._events, None) or 0
+            last = find_previous_key(self._events, before=None) or 0
         in_period = self._events.filter(self._build_period_filter())
-        key: int | None = find_previous_key(in_period.filter(pk__gt=last - NEARBY_KEYS), last + 1)
-        if key is not None:
-            return key
-        key = find_previous_key(in_period.filter(self.in_order.build_filter()), last + 1)
-        outliers = self._events.filter(self._build_outlier_filter(), KeyRange(key or 0, last).build_filter())
-        bounds = find_key_bounds(outliers)
-        return key if bounds is None else bounds[1]
+
+        nearby = in_period.filter(pk__gt=last - NEARBY_KEYS)
+        nearby_key: int | None = find_previous_key(nearby, before=last + 1)
+        if nearby_key is not None:
+            return nearby_key
+
+        in_order = in_period.filter(self.in_order.build_filter())
+        in_order_key: int | None = find_previous_key(in_order, before=last + 1)
+        higher_keys = KeyRange(after=in_order_key or 0, last=last)
+        outliers = self._events.filter(self._build_outlier_filter(), higher_keys.build_filter())
+        outlier_bounds = find_key_bounds(outliers)
+        return in_order_key if outlier_bounds is None else outlier_bounds.high
 
     @property
     def _events(self) -> QuerySet[Event]:
@@ -115,7 +127,7 @@ def select_entries(outbox_alias: str, period: Period, condition: Q) -> QuerySet[
     # Canceling an event changes the times of its entry, which can mislead the search of the outbox.
     in_order = events.filter(EventKeys(alias, period).in_order.build_filter()).exclude(IS_OUT_OF_ORDER)
     if bounds := find_key_bounds(in_order, "outbox_id"):
-        is_candidate |= Q(pk__range=bounds)
+        is_candidate |= Q(pk__range=(bounds.low, bounds.high))
     return entries.filter(is_candidate)
 
 
@@ -153,7 +165,9 @@ def find_previous_delivered_event(rows: QuerySet[Delivery], period: Period, last
     else:  # A delayed event can be fanned out long after it became due.
         due_events = _select_due_events(alias, period)
         bounds = find_key_bounds(due_events if last is None else due_events.filter(pk__lte=last))
-    return max(filter(None, (key, bounds and bounds[1])), default=None)
+    if bounds is None:
+        return key
+    return bounds.high if key is None else max(key, bounds.high)
 
 
 def _select_due_events(alias: str, period: Period) -> QuerySet[Event]:

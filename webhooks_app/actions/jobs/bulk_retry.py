@@ -202,7 +202,7 @@ class RetrySteps:
                 return find_next_key(Delivery.objects.using(alias), after)
             # This costs as much as the count that preceded the job.
             bounds = find_key_bounds(_apply_filters(rows, job.params))
-            return bounds and bounds[0]
+            return None if bounds is None else bounds.low
 
         found = scan_key_ranges(
             read, lambda row: row.pk, after=job.cursor, last=last_pk, limit=BATCH_SIZE, find_next=find_next

@@ -112,7 +112,7 @@ class RetryNowSteps:
             bounds = find_key_bounds(
                 deliveries.filter(endpoint_id=job.endpoint_id or 0, state=PENDING), "event_id"
             )
-            return bounds and bounds[0]
+            return None if bounds is None else bounds.low
 
         found = scan_key_ranges(
             read,

@@ -303,7 +303,7 @@ def _count_delivered(alias: str, selection: Selection) -> tuple[int, list[tuple[
     events = Event.objects.using(alias).alias(emitted=emitted_at).filter(selection.build_filter("emitted"))
     in_period = build_occurred_or_emitted_filter(alias, selection.period)
     if selection.emitted and (bounds := find_key_bounds(events.filter(in_period))):
-        in_period |= Q(replay_of__range=bounds)
+        in_period |= Q(replay_of__range=(bounds.low, bounds.high))
     received = events.filter(in_period, deliveries__first_delivered_at__isnull=False)
     event_count = Count(Coalesce("replay_of", "pk"), distinct=True)
     tenant = "deliveries__endpoint__tenant_id"

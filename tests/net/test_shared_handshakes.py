@@ -52,6 +52,10 @@ def test_burst_needs_one_connection(server, send_burst):
     assert (send_burst(), len(server.requests), server.connections) == (BURST, BURST, 1)
 
 
+def test_request_with_a_short_timeout_does_not_wait(server, send_burst):
+    assert (send_burst(3, connect_timeout=9, total_timeout=9), server.connections) == (3, 3)
+
+
 def test_large_uploads_do_not_share_one_flow_control_window(server, send_burst):
     assert (send_burst(6, body=bytes(250_000)), server.connections) == (6, 5)
 

@@ -43,6 +43,9 @@ _STREAM_RESET: Final = 92
 _TOO_LARGE: Final = 100
 # Far more than the timeouts that can follow each other during a connection's life.
 _GENERATIONS: Final = 256
+# If the server then declines a request, sharing a handshake has wasted a few round trips. A request with a
+# shorter timeout cannot spare them.
+MIN_SHARING_TIMEOUT_SECONDS: Final = 10.0
 _DISCONNECT_ERRORS: Final = frozenset(
     {
         pycurl.E_GOT_NOTHING,
@@ -186,6 +189,7 @@ class Transfer:
         self.is_downgraded = False
         # libcurl would also wait for a connection with other certificates, which it cannot share.
         self.may_share_handshake = request.certificates is None
+        self.may_share_handshake &= request.total_timeout >= MIN_SHARING_TIMEOUT_SECONDS
         self.addresses: tuple[str, ...] = ()
         self.tunnel_address = ""
         self.reset_for_retry()

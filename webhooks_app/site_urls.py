@@ -23,9 +23,12 @@ def build_site_url(path: str, request: HttpRequest | None = None, *, use_site_pa
     origin = f"{site.scheme}://{site.netloc}" if site.netloc else ""
     if request is not None:
         return origin + path
-    site_path = site.path.rstrip("/") if use_site_path else ""
-    is_in_urlconf = path.startswith(f"{site_path}/")
-    return origin + get_missing_prefix(default="" if is_in_urlconf else site_path) + path
+    return origin + get_missing_prefix(default=get_site_path() if use_site_path else "") + path
+
+
+def get_site_path() -> str:
+    """Return the path of SITE_URL, without a trailing slash."""
+    return urlsplit(conf.current().SITE_URL or "").path.rstrip("/")
 
 
 def get_missing_prefix(*, default: str = "") -> str:

@@ -6,8 +6,10 @@ import pytest
 from django.test.utils import override_script_prefix
 from django.urls import reverse
 
+from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app import create_portal_link
 from webhooks_app.connect.serializers import build_default_context
+from webhooks_app.notifications.messages import _build_portal_url
 from webhooks_app.ops.alerts.channels import admin_url
 
 pytestmark = pytest.mark.django_db
@@ -29,6 +31,7 @@ SITE = "https://www.example.com"
         ("/app", "/app", "/", "/app"),
         ("/app", "/app", "/app/", "/app"),
         ("/ad", None, "/", "/ad"),
+        ("/admin", None, "/", "/admin"),
         ("", "/admin", "/", "/admin"),
         ("", "/my café", "/", "/my%20caf%C3%A9"),
         ("", "/my café", "/my café/", "/my%20caf%C3%A9"),
@@ -46,9 +49,11 @@ def test_link_has_the_path_once(settings, site_path, slash, script_name, thread_
     assert parse_qs(urlsplit(link.url).query) == {"next": [f"{home}deliveries/"]}
 
 
-def test_path_that_is_part_of_the_urlconf_is_not_repeated(settings):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": f"{SITE}/admin"}
-    assert admin_url("index") == f"{SITE}/admin/"
+def test_email_does_not_repeat_a_path_that_is_part_of_the_urlconf(settings):
+    home = reverse("webhooks_portal:webhooks")
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": SITE + home}
+    endpoint = EndpointFactory()
+    assert _build_portal_url(endpoint, None) == f"{SITE}{home}{endpoint.public_id}/"
 
 
 def test_request_knows_where_the_site_is_mounted(settings, rf):

@@ -30,7 +30,7 @@ from ..ops.undelivered.account import load_account
 from ..pages.texts import get_endpoint_names, translated
 from ..pages.webhook import describe_disabled_reason, format_capped_count
 from ..routing import find_portal_path
-from ..site_urls import build_site_url
+from ..site_urls import build_site_url, get_site_path
 from . import OwnerContact
 
 logger = logging.getLogger("webhooks_app.alerts")
@@ -117,7 +117,8 @@ def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str
         return ""
     if home is None:
         return ""
-    url = build_site_url(f"{home}{endpoint.public_id}/")
+    is_in_urlconf = home.startswith(f"{get_site_path()}/")
+    url = build_site_url(f"{home}{endpoint.public_id}/", use_site_path=not is_in_urlconf)
     if recover_since is None:
         return url
     return f"{url}recover/?" + urlencode({"since": recover_since.isoformat(timespec="seconds")})

@@ -3,7 +3,7 @@
 import logging
 
 import pytest
-from django.db import connections, transaction
+from django.db import DatabaseError, connections, transaction
 
 from scripts.services import Postgres
 from tests.support.databases import ALIAS, reached
@@ -92,6 +92,15 @@ def test_setting_without_effect_is_tried_once(server, database, read):
     log = server.log.read_text()
     assert log.count("set_config('tcp_user_timeout'") == 1
     assert "SET LOCAL tcp_user_timeout" not in log
+
+
+@each_kind
+def test_server_that_starts_to_reject_the_setting_fails_one_transaction(monkeypatch, read):
+    assert read() == ("10s", "10000")
+    monkeypatch.setattr(transactions, "TCP_TIMEOUT_SETTING", "unknown_setting")
+    with pytest.raises(DatabaseError):
+        read()
+    assert read() == ("10s", "77000")
 
 
 def test_lost_connection_is_not_taken_for_a_rejection(server, database):

@@ -251,7 +251,7 @@ def _run_once(
             settings |= _get_tcp_settings(connection)
     if batched and is_outermost and supports_batching(connection):
         # `atomic()` sends nothing here, because the cursor sends BEGIN and COMMIT with other statements.
-        with transaction.atomic(using=alias):
+        with _forget_rejected_tcp_timeout(), transaction.atomic(using=alias):
             cursor = BatchCursor(connection)
             cursor.begin(settings)
             with connection.execute_wrapper(cursor.flush_before):
@@ -262,7 +262,10 @@ def _run_once(
     timeouts_sql = format_local_settings(settings)
     with _atomic_with_local_timeouts(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
         if timeouts_sql and is_outermost:
-            execute_directly(connection, f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {timeouts_sql}")
+            with _forget_rejected_tcp_timeout():
+                execute_directly(
+                    connection, f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {timeouts_sql}"
+                )
         elif timeouts_sql:
             tx.cursor.execute(timeouts_sql)
         return work(tx)
@@ -302,7 +305,8 @@ def atomic_with_client_timeouts(alias: str) -> Iterator[None]:
         settings |= _get_tcp_settings(connection)
     with transaction.atomic(using=alias):
         if settings:
-            execute_directly(connection, format_local_settings(settings))
+            with _forget_rejected_tcp_timeout():
+                execute_directly(connection, format_local_settings(settings))
         yield
 
 
@@ -316,9 +320,22 @@ def _get_tcp_settings(connection: BaseDatabaseWrapper) -> dict[str, str]:
     The connection to PostgreSQL must be open and outside a transaction.
     """
     server = (connection.alias, connection.settings_dict["HOST"], connection.settings_dict["PORT"])
-    if server not in _tcp_timeout_support:
-        _tcp_timeout_support[server] = _try_tcp_timeout(connection)
-    return {TCP_TIMEOUT_SETTING: postgresql.IDLE_TRANSACTION_TIMEOUT} if _tcp_timeout_support[server] else {}
+    is_supported = _tcp_timeout_support.get(server)
+    if is_supported is None:
+        is_supported = _try_tcp_timeout(connection)
+        _tcp_timeout_support[server] = is_supported
+    return {TCP_TIMEOUT_SETTING: postgresql.IDLE_TRANSACTION_TIMEOUT} if is_supported else {}
+
+
+@contextmanager
+def _forget_rejected_tcp_timeout() -> Iterator[None]:
+    """Make the next transaction ask again if the setting is rejected. The server may have been replaced."""
+    try:
+        yield
+    except DatabaseError as error:
+        if TCP_TIMEOUT_SETTING in str(error):
+            _tcp_timeout_support.clear()
+        raise
 
 
 def _try_tcp_timeout(connection: BaseDatabaseWrapper) -> bool:

@@ -13,7 +13,7 @@ from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import count_erasable, erase
 from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, ErasureProgress
 from webhooks_app.core.states import CANCELLED, DELIVERED
-from webhooks_app.db import key_ranges, transactions
+from webhooks_app.db import key_ranges
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
@@ -139,10 +139,10 @@ def test_copy_of_a_pruned_original_is_erased():
 
 
 @both
-def test_entries_are_erased_when_the_outbox_clock_is_ahead(network, monkeypatch):
+def test_entries_are_erased_when_the_outbox_clock_is_ahead(network, replace_db_now):
     network(OUTBOX_DATABASES=["default", "second"])
     ahead = {"default": timedelta(), "second": timedelta(minutes=5)}
-    monkeypatch.setattr(transactions, "db_now", lambda alias: timezone.now() + ahead[alias])
+    replace_db_now(lambda alias: timezone.now() + ahead[alias])
     waiting_entry(using="second", recorded_at=timezone.now() + timedelta(minutes=4))
     job = erase(OPERATOR, identity_id="ann")
     ahead["second"] = timedelta()

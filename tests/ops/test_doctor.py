@@ -148,11 +148,11 @@ def test_unreachable_database(monkeypatch):
     assert (finding.level, finding.message) == (Level.FAILED, "cannot be reached (OperationalError)")
 
 
-def test_database_error_does_not_stop_later_checks(monkeypatch):
+def test_database_error_does_not_stop_later_checks(replace_db_now):
     def fail(alias: str) -> None:
         raise OperationalError
 
-    monkeypatch.setattr(transactions, "db_now", fail)
+    replace_db_now(fail)
     assert worst("clock").level is Level.SKIPPED
     assert findings_for("SSRF protection")[0].level is Level.OK
 

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from tests.ops.counts import NOON, count
 from tests.support.actions.builders import make_delivery
 from tests.support.pipeline.factories import EndpointFactory
-from webhooks_app.db import transactions
 from webhooks_app.ops.report import PERIODS, build_report
 
 TIMESTAMPS = st.datetimes(datetime(2020, 1, 1), datetime(2040, 1, 1), timezones=st.just(UTC))
@@ -37,9 +36,9 @@ def test_days_begin_at_midnight() -> None:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", PERIODS)
-def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counts_are_assigned_to_their_intervals(name: str, replace_db_now) -> None:
     now, period, endpoint = NOON + timedelta(minutes=59, seconds=30), PERIODS[name], EndpointFactory()
-    monkeypatch.setattr(transactions, "db_now", lambda alias: now)
+    replace_db_now(lambda alias: now)
     timestamps = period.get_interval_starts(now)
     count(at=timestamps[0] - timedelta(minutes=1), endpoint_id=endpoint.pk, number=10_000)
     count(at=timestamps[5], endpoint_id=endpoint.pk + 1, number=10_000)

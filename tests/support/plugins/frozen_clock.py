@@ -116,3 +116,17 @@ def has_frozen_clock(item):
 def _freeze_clock(request, monkeypatch):
     if has_frozen_clock(request.node):
         FrozenClock().install(monkeypatch)
+
+
+@pytest.fixture
+def replace_db_now(monkeypatch):
+    """Return a function that replaces `db_now()` for this test.
+
+    A module that is first imported meanwhile keeps the replacement, so that one stops faking after the test.
+    """
+    from webhooks_app.db import transactions
+
+    functions = [transactions.db_now]
+    monkeypatch.setattr(transactions, "db_now", lambda alias: functions[-1](alias))
+    yield functions.append
+    del functions[1:]

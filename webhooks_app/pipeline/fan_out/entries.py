@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Any
 
 from ...conf import current
-from ...db.dialect import Dialect, Fragment
+from ...db.dialect import Dialect
 from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, open_cursor, open_prepared_cursor, run_transaction
 from ...models import OutboxEntry
@@ -31,20 +31,48 @@ FAN_OUT_BATCH_SIZE = 500
 # An entry is quarantined after this many failed fan-outs.
 MAX_FAILURES = 3
 
-_COLUMNS = """id, event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject,
-environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}, {has_event},
-channels, {deliver}, {cancelled}, row_key, length(body)"""
+_COLUMNS = """
+    id,
+    event_id,
+    type,
+    owner_kind,
+    owner_id,
+    sequence,
+    tenant_id,
+    identity_id,
+    subject,
+    environment,
+    {occurred} AS occurred_at,
+    {recorded} AS recorded_at,
+    {expires} AS expires_at,
+    {transaction} AS transaction_id,
+    traceparent,
+    {partner} AS partner_id,
+    {has_event} AS may_have_event,
+    channels,
+    {deliver} AS deliver_at,
+    {cancelled} AS cancelled_at,
+    row_key,
+    length(body) AS body_bytes
+"""
 # The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
-_HAS_EVENT = """(SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks_app_outboxentry.event_id)
-IS NOT NULL"""
+_HAS_EVENT = """
+    (SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks_app_outboxentry.event_id) IS NOT NULL
+"""
 PENDING_SQL = "dispatched_at IS NULL AND set_aside_at IS NULL"
 # Avoid EXISTS, which discards ORDER BY. The ORDER BY makes PostgreSQL use the index of pending entries
 # regardless of its statistics. The scan runs backward, because dead index entries collect at the start.
-_HAS_PENDING = (
-    f"(SELECT 1 FROM {{}} WHERE {PENDING_SQL} ORDER BY tenant_id DESC, id DESC LIMIT 1) IS NOT NULL"
-)
-HAS_PENDING_SQL = _HAS_PENDING.format("webhooks_app_outboxentry")
+_HAS_PENDING = f"""
+    (
+        SELECT 1
+        FROM {{table}}
+        WHERE {PENDING_SQL}
+        ORDER BY tenant_id DESC, id DESC
+        LIMIT 1
+    ) IS NOT NULL
+"""
+HAS_PENDING_SQL = _HAS_PENDING.format(table="webhooks_app_outboxentry")
 
 
 @dataclass(slots=True, eq=False)
@@ -66,7 +94,7 @@ class Entry:
     recorded_at: str
     expires_at: str | None
     # The ID of the PostgreSQL transaction that wrote the entry.
-    transaction: int | None
+    transaction_id: int | None
     traceparent: str | None
     partner_id: str | None
     may_have_event: bool = True  # False if it is known that no Event row has the same event ID.
@@ -95,8 +123,12 @@ def get_columns_sql(dialect: Dialect, *, same_database: bool) -> str:
 def read_entries(tx: Tx, entry_ids: Collection[int], *, same_database: bool = False) -> list[Entry]:
     """Return those of the entries that are still pending."""
     tx.execute(
-        f"""SELECT {get_columns_sql(tx.dialect, same_database=same_database)} FROM webhooks_app_outboxentry
-        WHERE {PENDING_SQL} AND id IN %(ids)s""",
+        f"""
+        SELECT {get_columns_sql(tx.dialect, same_database=same_database)}
+        FROM webhooks_app_outboxentry
+        WHERE {PENDING_SQL}
+            AND id IN %(ids)s
+        """,
         {"ids": entry_ids},
     )
     return [Entry(*row) for row in tx.fetchall()]
@@ -113,7 +145,7 @@ def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
     with open_cursor(alias) as tx:
         if skip:
             return bool(_count_by_tenant(tx, FAN_OUT_BATCH_SIZE, "", 1, skip=skip))
-        tx.execute(f"SELECT {_HAS_PENDING.format(tx.dialect.pending_outbox_sql)}")
+        tx.execute(f"SELECT {_HAS_PENDING.format(table=tx.dialect.pending_outbox_sql)}")
         (has_pending,) = tx.fetchone()
         return bool(has_pending)
 
@@ -128,8 +160,12 @@ def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime, cancelled_ids: Co
         # Use COALESCE instead of `WHERE dispatched_at IS NULL`, which can make PostgreSQL scan the whole
         # index of pending entries.
         tx.execute(
-            f"""UPDATE {tx.dialect.outbox_by_id_sql} SET dispatched_at = COALESCE(dispatched_at, %(now)s)
-            WHERE id IN %(ids)s AND (cancelled_at IS NULL OR id IN %(cancelled_ids)s)""",
+            f"""
+            UPDATE {tx.dialect.outbox_by_id_sql}
+            SET dispatched_at = COALESCE(dispatched_at, %(now)s)
+            WHERE id IN %(ids)s
+                AND (cancelled_at IS NULL OR id IN %(cancelled_ids)s)
+            """,
             {"now": now, "ids": ids, "cancelled_ids": cancelled_ids},
         )
 
@@ -168,13 +204,22 @@ def _report_quarantine(outbox_alias: str, entry: Entry, reason: str) -> None:
 def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, quarantine_after: int) -> bool:
     """Count a failure, and return whether the entry was quarantined as a result."""
     tx.execute(
-        """UPDATE webhooks_app_outboxentry SET failures = failures + 1
-        WHERE id = %(id)s AND set_aside_at IS NULL""",
+        """
+        UPDATE webhooks_app_outboxentry
+        SET failures = failures + 1
+        WHERE id = %(id)s
+            AND set_aside_at IS NULL
+        """,
         {"id": entry_id},
     )
     tx.execute(
-        """UPDATE webhooks_app_outboxentry SET set_aside_at = %(now)s
-        WHERE id = %(id)s AND set_aside_at IS NULL AND failures >= %(quarantine_after)s""",
+        """
+        UPDATE webhooks_app_outboxentry
+        SET set_aside_at = %(now)s
+        WHERE id = %(id)s
+            AND set_aside_at IS NULL
+            AND failures >= %(quarantine_after)s
+        """,
         {"now": now, "id": entry_id, "quarantine_after": quarantine_after},
     )
     return bool(tx.rowcount)
@@ -185,47 +230,144 @@ MAX_TENANTS = 200
 # entries to fill a whole batch.
 MAX_COUNTED_ENTRIES = 50
 
-_ORDER_AND_LIMIT = "ORDER BY tenant_id, id LIMIT"
-_NO_TENANT = "AND tenant_id IS NULL"
-# BETWEEN is used instead of `=`. With `=`, PostgreSQL would simplify the ORDER BY to the primary key, and
-# could then choose another index.
-_FOR_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
+_READ_PENDING = f"""
+    SELECT {{columns}}
+    FROM {{table}}
+    WHERE {PENDING_SQL}
+    ORDER BY tenant_id, id
+    LIMIT %(limit)s
+"""
 
-# The parameter is the result of `Bookmarks.bound_backlog()`.
-_BACKLOG = f"webhooks_app_outboxentry WHERE {PENDING_SQL} %(bound)s"
+# In the next three statements:
+# - The parameter `bound` is the result of `Bookmarks.bound_backlog()`: another condition, or nothing.
+# - `found` is a loose index scan, which jumps from one tenant to the next without reading the entries in
+#   between.
+# - A tenant is selected with BETWEEN instead of `=`. With `=`, PostgreSQL would simplify the ORDER BY to the
+#   primary key, and could then choose another index.
+_COUNT_BY_TENANT = f"""
+    WITH RECURSIVE found (tenant_id) AS (
+        SELECT (
+            SELECT tenant_id
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL} %(bound)s
+                AND tenant_id {{operator}} %(after)s
+            ORDER BY tenant_id
+            LIMIT 1
+        )
+        UNION ALL
+        SELECT (
+            SELECT tenant_id
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL} %(bound)s
+                AND tenant_id > found.tenant_id
+            ORDER BY tenant_id
+            LIMIT 1
+        )
+        FROM found
+        WHERE found.tenant_id IS NOT NULL
+    ),
+    tenants (tenant_id) AS (
+        SELECT tenant_id
+        FROM found
+        WHERE tenant_id IS NOT NULL
+            AND NOT (tenant_id IN %(skip)s)
+        LIMIT %(max_tenants)s
+    ),
+    count_limit (number) AS (
+        SELECT min(number)
+        FROM (
+            SELECT %(per_tenant)s AS number
+            UNION ALL
+            SELECT %(total)s / (1 + count(*)) FROM tenants
+        ) AS bound
+    )
+    SELECT tenant_id, (
+        SELECT count(*)
+        FROM (
+            SELECT 1
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL} %(bound)s
+                AND tenant_id BETWEEN tenants.tenant_id AND tenants.tenant_id
+            ORDER BY tenant_id, id
+            LIMIT (SELECT number FROM count_limit)
+        ) AS counted
+    )
+    FROM tenants
+    UNION ALL
+    SELECT NULL, (
+        SELECT count(*)
+        FROM (
+            SELECT 1
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL} %(bound)s
+                AND tenant_id IS NULL
+            ORDER BY tenant_id, id
+            LIMIT (SELECT number FROM count_limit)
+        ) AS counted
+    )
+"""
 
-_NEXT_TENANT = f"""(SELECT tenant_id FROM {_BACKLOG}
-AND tenant_id {{comparison}} ORDER BY tenant_id LIMIT 1)"""
-_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM {_BACKLOG} {{condition}}
-{_ORDER_AND_LIMIT} {{limit}}) AS counted)"""
-_COUNT_LIMIT_SUBQUERY = "(SELECT number FROM count_limit)"
-# A loose index scan, which jumps from one tenant to the next without reading the entries in between.
-_TENANT_COUNTS = f"""WITH RECURSIVE found (tenant_id) AS
-(SELECT {_NEXT_TENANT.format(comparison="{operator} %(after)s")}
-UNION ALL SELECT {_NEXT_TENANT.format(comparison="> found.tenant_id")}
-FROM found WHERE found.tenant_id IS NOT NULL),
-tenants (tenant_id) AS (SELECT tenant_id FROM found
- WHERE tenant_id IS NOT NULL AND NOT (tenant_id IN %(skip)s) LIMIT %(max_tenants)s),
-count_limit (number) AS (SELECT min(number) FROM
- (SELECT %(per_tenant)s AS number UNION ALL SELECT %(total)s / (1 + count(*)) FROM tenants) AS bound)
-SELECT tenant_id,
-{_COUNT.format(condition=_FOR_TENANT.format(tenant="tenants.tenant_id"), limit=_COUNT_LIMIT_SUBQUERY)}
-FROM tenants
-UNION ALL SELECT NULL, {_COUNT.format(condition=_NO_TENANT, limit=_COUNT_LIMIT_SUBQUERY)}"""
+_READ_SHARE = f"""
+    SELECT {{columns}}
+    FROM webhooks_app_outboxentry
+    WHERE {PENDING_SQL} %(bound)s
+        AND tenant_id {{comparison}}
+    ORDER BY tenant_id, id
+    LIMIT %(share)s
+"""
 
-_FIRST_RECORDED_AT = f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}}
-{_ORDER_AND_LIMIT} 1)"""
-_OLDEST_RECORDED_AT_SQL = f"""WITH RECURSIVE found (tenant_id) AS
-(SELECT {_NEXT_TENANT.format(comparison=">= ''")}
-UNION ALL SELECT {_NEXT_TENANT.format(comparison="> found.tenant_id")}
-FROM found WHERE found.tenant_id IS NOT NULL)
-SELECT min(first) FROM
-(SELECT {_FIRST_RECORDED_AT.format(condition=_FOR_TENANT.format(tenant="found.tenant_id"))} AS first
-FROM found WHERE tenant_id IS NOT NULL
-UNION ALL SELECT {_FIRST_RECORDED_AT.format(condition=_NO_TENANT)}) AS firsts"""
-_FIRST_ENTRY_RECORDED_AT_SQL = f"""SELECT min(recorded_at) FROM webhooks_app_outboxentry
-WHERE id = (SELECT min(id) FROM webhooks_app_outboxentry WHERE {PENDING_SQL})"""
-_FIRST_QUARANTINED_ID_SQL = "SELECT min(id) FROM webhooks_app_outboxentry WHERE set_aside_at IS NOT NULL"
+_FIND_OLDEST_TIME = f"""
+    WITH RECURSIVE found (tenant_id) AS (
+        SELECT (
+            SELECT tenant_id
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL}
+                AND tenant_id >= ''
+            ORDER BY tenant_id
+            LIMIT 1
+        )
+        UNION ALL
+        SELECT (
+            SELECT tenant_id
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL}
+                AND tenant_id > found.tenant_id
+            ORDER BY tenant_id
+            LIMIT 1
+        )
+        FROM found
+        WHERE found.tenant_id IS NOT NULL
+    )
+    SELECT min(first)
+    FROM (
+        SELECT (
+            SELECT recorded_at
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL}
+                AND tenant_id BETWEEN found.tenant_id AND found.tenant_id
+            ORDER BY tenant_id, id
+            LIMIT 1
+        ) AS first
+        FROM found
+        WHERE tenant_id IS NOT NULL
+        UNION ALL
+        SELECT (
+            SELECT recorded_at
+            FROM webhooks_app_outboxentry
+            WHERE {PENDING_SQL}
+                AND tenant_id IS NULL
+            ORDER BY tenant_id, id
+            LIMIT 1
+        )
+    ) AS firsts
+"""
+
+_FIND_FIRST_ENTRY_TIME = f"""
+    SELECT min(recorded_at)
+    FROM webhooks_app_outboxentry
+    WHERE id = (SELECT min(id) FROM webhooks_app_outboxentry WHERE {PENDING_SQL})
+"""
+_FIND_FIRST_QUARANTINED_ID = "SELECT min(id) FROM webhooks_app_outboxentry WHERE set_aside_at IS NOT NULL"
 
 
 def get_oldest_pending_time(alias: str) -> datetime | None:
@@ -239,10 +381,8 @@ def get_oldest_pending_time(alias: str) -> datetime | None:
 def inspect_outbox(alias: str) -> tuple[datetime | None, bool]:
     """Return the result of `get_oldest_pending_time()`, and whether any entry is quarantined."""
     with open_cursor(alias) as tx:
-        oldest = (
-            _OLDEST_RECORDED_AT_SQL if tx.dialect.supports_recursive_scans else _FIRST_ENTRY_RECORDED_AT_SQL
-        )
-        tx.execute(f"SELECT ({oldest}), ({_FIRST_QUARANTINED_ID_SQL})", {"bound": Fragment("")})
+        oldest = _FIND_OLDEST_TIME if tx.dialect.supports_recursive_scans else _FIND_FIRST_ENTRY_TIME
+        tx.execute(f"SELECT ({oldest}), ({_FIND_FIRST_QUARANTINED_ID})")
         recorded_at, quarantined_id = tx.fetchone()
         return tx.dialect.parse_datetime(recorded_at), quarantined_id is not None
 
@@ -285,8 +425,8 @@ def select_entries(
     if after is None and not skip:
         rows = get_scheduler_state().bookmarks.read_pending(tx, columns, limit + 1)
         if rows is None:
-            query = f"SELECT {columns} FROM {tx.dialect.pending_outbox_sql} WHERE {PENDING_SQL}"
-            rows = list(tx.query(f"{query} {_ORDER_AND_LIMIT} %(limit)s", {"limit": limit + 1}))
+            query = _READ_PENDING.format(columns=columns, table=tx.dialect.pending_outbox_sql)
+            rows = list(tx.query(query, {"limit": limit + 1}))
         if len(rows) <= limit:
             entries = [Entry(*row) for row in rows]
             return _build_selection(entries, dict.fromkeys(entry.tenant_id for entry in entries))
@@ -320,7 +460,7 @@ def _count_by_tenant(
     """
     if tx.dialect.supports_recursive_scans:
         tx.execute(
-            _TENANT_COUNTS.format(operator=">" if after_tenant else ">="),
+            _COUNT_BY_TENANT.format(operator=">" if after_tenant else ">="),
             {
                 "bound": get_scheduler_state().bookmarks.bound_backlog(tx),
                 "after": after_tenant,
@@ -375,26 +515,33 @@ def _read_shares(tx: Tx, shares: TenantCounts, columns: str) -> list[Any]:
         return [
             row for tenant, share in wanted.items() for row in _read_tenant_rows(tx, tenant, share, columns)
         ]
-    select = f"SELECT {columns} FROM {_BACKLOG}"
     params = {"bound": get_scheduler_state().bookmarks.bound_backlog(tx)}
     rows: list[Any] = []
     if share := wanted.pop(None, 0):
-        rows += tx.query(f"{select} {_NO_TENANT} {_ORDER_AND_LIMIT} %(share)s", {**params, "share": share})
-    query = f"{select} {_FOR_TENANT.format(tenant='%(tenant)s')} {_ORDER_AND_LIMIT} %(share)s"
+        query = _READ_SHARE.format(columns=columns, comparison="IS NULL")
+        rows += tx.query(query, {**params, "share": share})
+    query = _READ_SHARE.format(columns=columns, comparison="BETWEEN %(tenant)s AND %(tenant)s")
     keys = ({"tenant": "text", "share": "bigint"}, list(wanted.items()))
     return rows + tx.query_for_each(query, params, keys)
 
 
 # MySQL cannot skip index keys in a recursive query, so it reads by tenant with this statement. It sorts all
 # matching rows if an ORDER BY includes a column that the condition fixes, so order by the other columns only.
-_BY_TENANT = """SELECT {columns} FROM {table} WHERE dispatched_at IS NULL AND set_aside_at IS NULL
-AND tenant_id {comparison} ORDER BY {order} LIMIT %(limit)s"""
+_READ_BY_TENANT = """
+    SELECT {columns}
+    FROM {table}
+    WHERE dispatched_at IS NULL
+        AND set_aside_at IS NULL
+        AND tenant_id {comparison}
+    ORDER BY {order}
+    LIMIT %(limit)s
+"""
 
 
 def _read_tenant_rows(tx: Tx, tenant: str | None, limit: int, columns: str) -> list[Any]:
     """Return the columns of a tenant's first pending entries. None selects the entries without a tenant."""
     comparison = "IS NULL" if tenant is None else "= %(tenant)s"
-    query = _BY_TENANT.format(
+    query = _READ_BY_TENANT.format(
         columns=columns, table=tx.dialect.pending_outbox_sql, comparison=comparison, order="id"
     )
     tx.execute(query, {"tenant": tenant, "limit": limit})
@@ -406,7 +553,7 @@ def _scan_tenants(tx: Tx, after_tenant: str, limit: int) -> Iterator[tuple[str, 
 
     The index is read in short pages, and the scan jumps over the remaining entries of a large tenant.
     """
-    query = _BY_TENANT.format(
+    query = _READ_BY_TENANT.format(
         columns="tenant_id",
         table=tx.dialect.pending_outbox_sql,
         comparison="> %(after)s",

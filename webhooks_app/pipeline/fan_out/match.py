@@ -104,7 +104,7 @@ class EndpointCreation(NamedTuple):
         recorded_at = parse_entry_time(item.recorded_at)
         # The snapshot alone is not enough, because transaction IDs restart when a database is restored on
         # another server. The event must therefore also have an earlier timestamp than the endpoint.
-        return recorded_at < self.at and is_finished_in(self.snapshot, item.entry.transaction)
+        return recorded_at < self.at and is_finished_in(self.snapshot, item.entry.transaction_id)
 
 
 def read_transaction_snapshots() -> dict[str, str]:
@@ -129,13 +129,31 @@ def read_transaction_snapshots() -> dict[str, str]:
 # identity and channel lists have more characters than this is not cached, to limit the memory.
 MAX_CACHED_FILTER_LENGTH = 1_000
 
-_ENDPOINTS = """SELECT e.id, e.tenant_id, e.partner_id, e.environment, e.events, %(identities)s,
-e.chosen_by_partner, e.ordering, CASE WHEN e.created_at > %(oldest)s THEN e.created_at END,
-CASE WHEN e.created_at > %(oldest)s THEN e.snapshots END,
-e.channels, e."filter", CASE WHEN e."filter" IS NOT NULL THEN e.formats END, e.debounce
-FROM webhooks_app_endpoint e WHERE e.deleted_at IS NULL AND (SELECT enabled %(state)s)
-AND (e.tenant_id IN %(tenants)s OR e.partner_id IN %(partners)s
-OR (e.tenant_id IS NULL AND e.partner_id IS NULL))"""
+_READ_ENDPOINTS = """
+    SELECT
+        e.id,
+        e.tenant_id,
+        e.partner_id,
+        e.environment,
+        e.events,
+        %(identities)s AS identity_ids,
+        e.chosen_by_partner,
+        e.ordering,
+        CASE WHEN e.created_at > %(oldest)s THEN e.created_at END AS created_at,
+        CASE WHEN e.created_at > %(oldest)s THEN e.snapshots END AS snapshots,
+        e.channels,
+        e."filter",
+        CASE WHEN e."filter" IS NOT NULL THEN e.formats END AS formats,
+        e.debounce
+    FROM webhooks_app_endpoint e
+    WHERE e.deleted_at IS NULL
+        AND (SELECT enabled %(state)s)
+        AND (
+            e.tenant_id IN %(tenants)s
+            OR e.partner_id IN %(partners)s
+            OR (e.tenant_id IS NULL AND e.partner_id IS NULL)
+        )
+"""
 
 
 class _EndpointRow(NamedTuple):
@@ -235,7 +253,7 @@ def read_subscribers(
     if identities is not None:
         identity_ids = tx.dialect.filter_json_array("e.identity_ids", identities)
     tx.execute(
-        _ENDPOINTS,
+        _READ_ENDPOINTS,
         {
             "identities": identity_ids,
             "state": Fragment(tx.dialect.busy_row_sql("webhooks_app_endpointstate", "endpoint_id", "e.id")),

@@ -33,9 +33,18 @@ from .match import PlannedEvent
 
 _NUMBER_TYPES: Final = {"entry_id": "bigint", "number": "bigint"}
 _SEQ: Final = "seq"
-_LATER_EVENT: Final = """SELECT 1 FROM {} WHERE id > %(id)s AND dispatched_at IS NOT NULL
-AND owner_kind = %(kind)s AND owner_id = %(owner_id)s AND environment = %(environment)s
-AND COALESCE(tenant_id, '') = %(tenant)s AND COALESCE(subject, '') = %(subject)s LIMIT 1"""
+_FIND_LATER_EVENT: Final = """
+    SELECT 1
+    FROM {table}
+    WHERE id > %(id)s
+        AND dispatched_at IS NOT NULL
+        AND owner_kind = %(kind)s
+        AND owner_id = %(owner_id)s
+        AND environment = %(environment)s
+        AND COALESCE(tenant_id, '') = %(tenant)s
+        AND COALESCE(subject, '') = %(subject)s
+    LIMIT 1
+"""
 
 
 def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> list[PlannedEvent]:
@@ -79,8 +88,13 @@ def _store_numbers(
     ids = [entry.id for entry in entries]
     # A retry after a lost connection can find that the previous attempt was committed.
     tx.execute(
-        f"""SELECT id, sequence FROM {tx.dialect.outbox_by_id_sql} WHERE id IN %(ids)s
-        ORDER BY id {tx.dialect.row_lock_sql}""",
+        f"""
+        SELECT id, sequence
+        FROM {tx.dialect.outbox_by_id_sql}
+        WHERE id IN %(ids)s
+        ORDER BY id
+        {tx.dialect.row_lock_sql}
+        """,
         {"ids": ids},
     )
     stored: dict[int, int | None] = dict(tx.fetchall())
@@ -175,7 +189,7 @@ def _read_state(tx: Tx, entry_ids: Collection[int]) -> tuple[dict[int, dict[str,
 def _is_overtaken(tx: Tx, entry: Entry) -> bool:
     """Return whether a later event with the same owner and subject has been fanned out."""
     tx.execute(
-        _LATER_EVENT.format(tx.dialect.outbox_by_id_sql),
+        _FIND_LATER_EVENT.format(table=tx.dialect.outbox_by_id_sql),
         {
             "id": entry.id,
             "kind": entry.owner_kind,
@@ -191,7 +205,10 @@ def _is_overtaken(tx: Tx, entry: Entry) -> bool:
 def _write_attributes(tx: Tx, texts: Mapping[int, str]) -> None:
     if texts:
         tx.execute(
-            f"""UPDATE {tx.dialect.outbox_by_id_sql} SET attributes = CASE id %(cases)s END
-            WHERE id IN %(ids)s""",
+            f"""
+            UPDATE {tx.dialect.outbox_by_id_sql}
+            SET attributes = CASE id %(cases)s END
+            WHERE id IN %(ids)s
+            """,
             {"cases": Fragment.repeat("WHEN %s THEN %s", texts.items(), " "), "ids": texts},
         )

@@ -31,12 +31,37 @@ _COLUMN_TYPES = {
 _POSITION_INDEX, _LANE_INDEX = map(list(_COLUMN_TYPES).index, ("ordinal", "lane"))
 # The join looks up the events' primary keys, so that the worker needs no round trip to read them. The ORDER
 # BY makes concurrent fan-outs lock rows in the same order.
-_INSERT = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority, turn,
-occurred_at, expires_at, started_at, due_at, {INITIAL_COLUMNS})
-SELECT v.endpoint, e.id, v.ordinal, v.lane, v.priority, v.turn,
-e.occurred_at, e.expires_at, e.recorded_at, %(now)s, {INITIAL_VALUES}
-FROM %(rows)s {{join}} ORDER BY v.endpoint, e.id
-ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
+_INSERT_DELIVERIES = f"""
+    INSERT INTO webhooks_app_delivery (
+        endpoint_id,
+        event_id,
+        position,
+        lane,
+        priority,
+        turn,
+        occurred_at,
+        expires_at,
+        started_at,
+        due_at,
+        {INITIAL_COLUMNS}
+    )
+    SELECT
+        v.endpoint AS endpoint_id,
+        e.id AS event_id,
+        v.ordinal AS position,
+        v.lane,
+        v.priority,
+        v.turn,
+        e.occurred_at,
+        e.expires_at,
+        e.recorded_at AS started_at,
+        %(now)s AS due_at,
+        {INITIAL_VALUES}
+    FROM %(rows)s
+    {{join}}
+    ORDER BY v.endpoint, e.id
+    ON CONFLICT (endpoint_id, event_id) DO NOTHING
+"""
 _DELAYED_TYPES = {
     "endpoint": "bigint",
     "event": "text",
@@ -44,13 +69,39 @@ _DELAYED_TYPES = {
     "due": "timestamptz",
     "new_key": "text",
 }
-_INSERT_DELAYED = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority, turn,
-occurred_at, expires_at, started_at, due_at, delayed_until, debounce_key, {INITIAL_COLUMNS})
-SELECT v.endpoint, e.id, 0, {DELAYED}, v.turn,
-e.occurred_at, e.expires_at, COALESCE(e.deliver_at, e.recorded_at), v.due, COALESCE(e.deliver_at, v.due),
-v.new_key, {INITIAL_VALUES}
-FROM %(rows)s {{join}} ORDER BY v.endpoint, e.id
-ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
+_INSERT_DELAYED_DELIVERIES = f"""
+    INSERT INTO webhooks_app_delivery (
+        endpoint_id,
+        event_id,
+        position,
+        priority,
+        turn,
+        occurred_at,
+        expires_at,
+        started_at,
+        due_at,
+        delayed_until,
+        debounce_key,
+        {INITIAL_COLUMNS}
+    )
+    SELECT
+        v.endpoint AS endpoint_id,
+        e.id AS event_id,
+        0 AS position,
+        {DELAYED} AS priority,
+        v.turn,
+        e.occurred_at,
+        e.expires_at,
+        COALESCE(e.deliver_at, e.recorded_at) AS started_at,
+        v.due AS due_at,
+        COALESCE(e.deliver_at, v.due) AS delayed_until,
+        v.new_key AS debounce_key,
+        {INITIAL_VALUES}
+    FROM %(rows)s
+    {{join}}
+    ORDER BY v.endpoint, e.id
+    ON CONFLICT (endpoint_id, event_id) DO NOTHING
+"""
 
 
 def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now: datetime) -> None:
@@ -62,8 +113,12 @@ def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now:
             rows.append(_build_event_row(outbox_alias, event, finished_at))
         else:
             tx.execute(
-                """UPDATE webhooks_app_event SET fan_out_cursor = %(cursor)s, fanned_out_at = %(at)s
-                WHERE id = %(id)s""",
+                """
+                UPDATE webhooks_app_event
+                SET fan_out_cursor = %(cursor)s,
+                    fanned_out_at = %(at)s
+                WHERE id = %(id)s
+                """,
                 {"cursor": event.cursor, "at": finished_at, "id": event.item.key},
             )
     if rows:
@@ -102,8 +157,8 @@ def write_deliveries(
     if ordered := [row for row in rows if row[_LANE_INDEX] is not None]:
         for position, row in enumerate(ordered, reserve_positions(tx, len(ordered))):
             row[_POSITION_INDEX] = position
-    _insert_deliveries(tx, _INSERT, (_COLUMN_TYPES, rows), now)
-    _insert_deliveries(tx, _INSERT_DELAYED, (_DELAYED_TYPES, delayed_rows), now)
+    _insert_deliveries(tx, _INSERT_DELIVERIES, (_COLUMN_TYPES, rows), now)
+    _insert_deliveries(tx, _INSERT_DELAYED_DELIVERIES, (_DELAYED_TYPES, delayed_rows), now)
 
 
 def _insert_deliveries(
@@ -175,9 +230,18 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
         return {}
     # This is a join, because a plan made while the table was small would scan the whole ID list for each row.
     tx.execute(
-        """SELECT public_id, id, outbox_alias, outbox_id, fanned_out_at IS NOT NULL, fan_out_cursor,
-        body IS NOT NULL OR outbox_alias IS NOT NULL
-        FROM %(ids)s JOIN webhooks_app_event ON public_id = LOOKUP(v.known)""",
+        """
+        SELECT
+            public_id,
+            id,
+            outbox_alias,
+            outbox_id,
+            fanned_out_at IS NOT NULL AS finished,
+            fan_out_cursor,
+            body IS NOT NULL OR outbox_alias IS NOT NULL AS has_payload
+        FROM %(ids)s
+        JOIN webhooks_app_event ON public_id = LOOKUP(v.known)
+        """,
         {"ids": tx.dialect.values_table({"known": "text"}, [(known,) for known in sorted(public_ids)])},
     )
     return {
@@ -194,16 +258,33 @@ def read_operational_events(tx: Tx, limit: int, *, exhausted: bool) -> list[Item
             One customer can cause any number of `webhook.attempt_exhausted` events. The other types are read
             separately, from their own index, so that they never wait behind those events.
     """
-    as_text = tx.dialect.timestamp_text_sql
-    operator = "=" if exhausted else "<>"
-    tx.execute(
-        f"""SELECT public_id, type, tenant_id, partner_id, environment, about_endpoint_id,
-        {as_text("occurred_at")}, {as_text("recorded_at")}, id, fan_out_cursor
-        FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL} AND type {operator} '{ATTEMPT_EXHAUSTED}'
-        ORDER BY id LIMIT %(limit)s""",
-        {"limit": limit},
+    query = _READ_OPERATIONAL_EVENTS.format(
+        occurred=tx.dialect.timestamp_text_sql("occurred_at"),
+        recorded=tx.dialect.timestamp_text_sql("recorded_at"),
+        operator="=" if exhausted else "<>",
     )
+    tx.execute(query, {"limit": limit})
     return [_build_operational_item(_EventRow._make(row)) for row in tx.fetchall()]
+
+
+_READ_OPERATIONAL_EVENTS = f"""
+    SELECT
+        public_id,
+        type,
+        tenant_id,
+        partner_id,
+        environment,
+        about_endpoint_id,
+        {{occurred}} AS occurred_at,
+        {{recorded}} AS recorded_at,
+        id,
+        fan_out_cursor
+    FROM webhooks_app_event
+    WHERE {PENDING_OPERATIONAL_SQL}
+        AND type {{operator}} '{ATTEMPT_EXHAUSTED}'
+    ORDER BY id
+    LIMIT %(limit)s
+"""
 
 
 class _EventRow(NamedTuple):
@@ -251,27 +332,28 @@ def _build_event_row(alias: str, event: PlannedEvent, fanned_out_at: datetime | 
     entry = event.item.entry
     if entry is None:
         raise ValueError("Fan-out creates Event rows only for outbox entries.")
+    # The values follow `_TYPES`. A NamedTuple with keywords would cost several microseconds per event.
     return (
-        entry.event_id,
-        entry.type,
-        entry.tenant_id,
-        event.item.attributes.partner_id,
-        entry.identity_id,
-        entry.owner_kind,
-        entry.owner_id,
-        entry.sequence,
-        entry.subject,
-        entry.environment,
-        entry.occurred_at,
-        entry.recorded_at,
-        entry.expires_at,
-        alias,
-        entry.id,
-        fanned_out_at,
-        event.cursor,
-        entry.channels,
-        entry.deliver_at,
-        entry.cancelled_at,
-        entry.row_key,
-        entry.body_bytes,
+        entry.event_id,  # public_id
+        entry.type,  # type
+        entry.tenant_id,  # tenant_id
+        event.item.attributes.partner_id,  # partner_id
+        entry.identity_id,  # identity_id
+        entry.owner_kind,  # owner_kind
+        entry.owner_id,  # owner_id
+        entry.sequence,  # sequence
+        entry.subject,  # subject
+        entry.environment,  # environment
+        entry.occurred_at,  # occurred_at
+        entry.recorded_at,  # recorded_at
+        entry.expires_at,  # expires_at
+        alias,  # outbox_alias
+        entry.id,  # outbox_id
+        fanned_out_at,  # fanned_out_at
+        event.cursor,  # fan_out_cursor
+        entry.channels,  # channels
+        entry.deliver_at,  # deliver_at
+        entry.cancelled_at,  # cancelled_at
+        entry.row_key,  # row_key
+        entry.body_bytes,  # body_bytes
     )

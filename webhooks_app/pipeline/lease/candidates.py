@@ -35,21 +35,45 @@ from .rows import DeliveryRow, build_delivery, get_columns_sql
 MAX_FINISHED_PER_LEASE = 500
 
 _UNCLAIMED = "(lease_until IS NULL OR lease_until < %(now)s)"
-_QUEUE = f"""webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND priority = %(priority)s
-AND state = 'pending' AND {_UNCLAIMED}"""
 
 # Delayed deliveries are never candidates, so only the first due time is needed.
-_EARLIEST = f"""SELECT {{columns}} FROM {_QUEUE} AND due_at >= %(since)s ORDER BY due_at, id
-LIMIT CASE WHEN %(priority)s = {DELAYED} THEN 1 ELSE %(size)s END"""
+_READ_EARLIEST = f"""
+    SELECT {{columns}}
+    FROM webhooks_app_delivery
+    WHERE endpoint_id = %(endpoint)s
+        AND priority = %(priority)s
+        AND state = 'pending'
+        AND {_UNCLAIMED}
+        AND due_at >= %(since)s
+    ORDER BY due_at, id
+    LIMIT CASE WHEN %(priority)s = {DELAYED} THEN 1 ELSE %(size)s END
+"""
 _READ_TYPES = {"endpoint": "bigint", "since": "timestamptz", "size": "int"}
 _PRIORITIES = ({"priority": "int"}, [(priority,) for priority in Delivery.Priority.values])
 
-_ROUND_ROBIN = f"""SELECT {{columns}}, turn FROM {_QUEUE} AND turn > %(after)s
-AND due_at BETWEEN %(since)s AND %(now)s ORDER BY turn, due_at, id LIMIT %(limit)s"""
+_READ_ROUND_ROBIN = f"""
+    SELECT {{columns}}, turn
+    FROM webhooks_app_delivery
+    WHERE endpoint_id = %(endpoint)s
+        AND priority = %(priority)s
+        AND state = 'pending'
+        AND {_UNCLAIMED}
+        AND turn > %(after)s
+        AND due_at BETWEEN %(since)s AND %(now)s
+    ORDER BY turn, due_at, id
+    LIMIT %(limit)s
+"""
 
-_MEMBERS = """SELECT {columns}, COALESCE(due_at > %(now)s OR lease_until >= %(now)s, FALSE)
-FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND batch = %(batch)s AND state = 'pending'
-ORDER BY position, id"""
+_READ_BATCH_MEMBERS = """
+    SELECT
+        {columns},
+        COALESCE(due_at > %(now)s OR lease_until >= %(now)s, FALSE) AS must_wait
+    FROM webhooks_app_delivery
+    WHERE endpoint_id = %(endpoint)s
+        AND batch = %(batch)s
+        AND state = 'pending'
+    ORDER BY position, id
+"""
 
 
 # A delivery that can no longer be attempted, with its final state and error.
@@ -140,10 +164,10 @@ def find_candidates(
             continue
         read_counts[queue_key] = read_counts.get(queue_key, 0) + 1
         if read_counts[queue_key] > read_limits[delivery.endpoint_id]:
-            candidates.add_bound(delivery.endpoint_id, row.due_at)
+            candidates.add_bound(delivery.endpoint_id, row.due)
             continue
-        candidates.due_times.setdefault(delivery.endpoint_id, {})[delivery.id] = row.due_at
-        if row.due_at > now_timestamp:
+        candidates.due_times.setdefault(delivery.endpoint_id, {})[delivery.id] = row.due
+        if row.due > now_timestamp:
             continue
         if row.priority == ORDERED and endpoints[delivery.endpoint_id].enabled:
             lanes[delivery.endpoint_id, delivery.lane or FIFO_LANE] = None
@@ -181,10 +205,11 @@ def _restore_batch(tx: Tx, candidates: Candidates, endpoint: EndpointSnapshot, n
         return
     oldest = min(heads, key=lambda head: (head.due or 0.0, head.id))
     tx.execute(
-        _MEMBERS.format(columns=get_columns_sql(tx.dialect)),
+        _READ_BATCH_MEMBERS.format(columns=get_columns_sql(tx.dialect)),
         {"now": now, "endpoint": endpoint.endpoint_id, "batch": oldest.batch},
     )
-    members, blocked = list[ClaimedDelivery](), set[str | None]()
+    members: list[ClaimedDelivery] = []
+    blocked: set[str | None] = set()
     for *columns, must_wait in tx.fetchall():
         delivery = build_delivery(DeliveryRow._make(columns), endpoint)
         if must_wait and delivery.lane is not None:
@@ -291,13 +316,11 @@ def _read_queued(
     """Release the delayed deliveries that are due, and return the earliest of the other deliveries."""
     rows = _read_earliest(tx, read_limits, endpoints, now)
     now_timestamp = now.timestamp()
-    if due_ids := {
-        row.endpoint_id for row in rows if row.priority == DELAYED and row.due_at <= now_timestamp
-    }:
+    if due_ids := {row.endpoint_id for row in rows if row.priority == DELAYED and row.due <= now_timestamp}:
         release_due(tx, due_ids, now)
         candidates.poll_again |= due_ids
         rows = _read_earliest(tx, read_limits, endpoints, now)
-    candidates.delayed = {row.endpoint_id: row.due_at for row in rows if row.priority == DELAYED}
+    candidates.delayed = {row.endpoint_id: row.due for row in rows if row.priority == DELAYED}
     return [row for row in rows if row.priority != DELAYED]
 
 
@@ -309,7 +332,7 @@ def _read_earliest(
     The query reads one row more than `read_limits` allows, which shows whether more deliveries exist.
     """
     reads = [(key, _get_first_due_time(endpoints[key], now), limit + 1) for key, limit in read_limits.items()]
-    query = _EARLIEST.format(columns=get_columns_sql(tx.dialect))
+    query = _READ_EARLIEST.format(columns=get_columns_sql(tx.dialect))
     return list(
         map(DeliveryRow._make, tx.query_for_each(query, {"now": now}, _PRIORITIES, (_READ_TYPES, reads)))
     )
@@ -338,7 +361,7 @@ def _read_multi_tenant(
     due_counts = Counter(
         (row.endpoint_id, row.priority)
         for row in rows
-        if row.endpoint_id in multi_tenant_ids and row.due_at <= now_timestamp
+        if row.endpoint_id in multi_tenant_ids and row.due <= now_timestamp
     )
     for (endpoint_id, priority), count in due_counts.items():
         # One row is enough if the circuit breaker allows only a probe.
@@ -362,7 +385,7 @@ def _read_round_robin(
         return []
     endpoint_id, priority = queue_key
     tx.execute(
-        _ROUND_ROBIN.format(columns=get_columns_sql(tx.dialect)),
+        _READ_ROUND_ROBIN.format(columns=get_columns_sql(tx.dialect)),
         {
             "endpoint": endpoint_id,
             "priority": priority,
@@ -394,8 +417,12 @@ def _finish_unsendable(
         key for (state, _), ids in ids_by_state.items() if state == EXHAUSTED for key in ids
     ]:
         tx.execute(
-            """UPDATE webhooks_app_attempt SET status = 'dead'
-            WHERE delivery_id IN %(ids)s AND status = 'awaiting_receipt'""",
+            """
+            UPDATE webhooks_app_attempt
+            SET status = 'dead'
+            WHERE delivery_id IN %(ids)s
+                AND status = 'awaiting_receipt'
+            """,
             {"ids": exhausted_ids},
         )
     for (state, error), ids in ids_by_state.items():
@@ -435,8 +462,16 @@ def read_leases(tx: Tx, endpoint: EndpointSnapshot, ids: Collection[int]) -> lis
         return []
     # With more conditions, the database might scan the endpoint's backlog instead of using the primary key.
     rows = tx.query(
-        f"""SELECT {get_columns_sql(tx.dialect)}, state, CAST(lease_token AS text),
-        {tx.dialect.epoch_sql("lease_until")} FROM webhooks_app_delivery WHERE id IN %(ids)s ORDER BY id""",
+        f"""
+        SELECT
+            {get_columns_sql(tx.dialect)},
+            state,
+            CAST(lease_token AS text),
+            {tx.dialect.epoch_sql("lease_until")}
+        FROM webhooks_app_delivery
+        WHERE id IN %(ids)s
+        ORDER BY id
+        """,
         {"ids": ids},
     )
     parse_token = cache(UUID)
@@ -455,16 +490,26 @@ def claim_one(
     A pending delivery gets a due time, so that workers find it if this claim expires.
     """
     tx.execute(
-        f"""SELECT {get_columns_sql(tx.dialect)}, state FROM webhooks_app_delivery
-        WHERE id = %(id)s AND endpoint_id = %(endpoint)s AND {_UNCLAIMED}""",
+        f"""
+        SELECT {get_columns_sql(tx.dialect)}, state
+        FROM webhooks_app_delivery
+        WHERE id = %(id)s
+            AND endpoint_id = %(endpoint)s
+            AND {_UNCLAIMED}
+        """,
         {"id": delivery_id, "endpoint": endpoint.endpoint_id, "now": now},
     )
     row = tx.fetchone()
     if row is None:
         return None
     tx.execute(
-        """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
-        due_at = CASE WHEN state = 'pending' THEN COALESCE(due_at, %(now)s) END WHERE id = %(id)s""",
+        """
+        UPDATE webhooks_app_delivery
+        SET lease_token = %(token)s,
+            lease_until = %(until)s,
+            due_at = CASE WHEN state = 'pending' THEN COALESCE(due_at, %(now)s) END
+        WHERE id = %(id)s
+        """,
         {"token": token, "until": until, "now": now, "id": delivery_id},
     )
     *columns, state = row

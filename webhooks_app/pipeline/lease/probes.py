@@ -63,11 +63,22 @@ def _build_payload(endpoint: EndpointSnapshot, at: datetime) -> Payload:
 # by looking for deliveries with more attempts than their schedule accounts for. It examines only the earliest
 # MAX_SCANNED_RETRIES rows, so a failed probe that is due later keeps its due time. The ORDER BY matches the
 # index. With another order, PostgreSQL may scan the whole table by primary key.
-_FAILED_PROBES_SQL = """SELECT id FROM (
-SELECT id, attempts, step, deferrals, lease_token FROM webhooks_app_delivery
-WHERE endpoint_id = %(endpoint)s AND state = 'pending' AND priority = %(priority)s
-AND due_at > %(now)s AND due_at <= %(until)s ORDER BY due_at, id LIMIT %(limit)s) AS soon
-WHERE attempts > step + deferrals AND lease_token IS NULL"""
+_FIND_FAILED_PROBES = """
+    SELECT id
+    FROM (
+        SELECT id, attempts, step, deferrals, lease_token
+        FROM webhooks_app_delivery
+        WHERE endpoint_id = %(endpoint)s
+            AND state = 'pending'
+            AND priority = %(priority)s
+            AND due_at > %(now)s
+            AND due_at <= %(until)s
+        ORDER BY due_at, id
+        LIMIT %(limit)s
+    ) AS soon
+    WHERE attempts > step + deferrals
+        AND lease_token IS NULL
+"""
 MAX_SCANNED_RETRIES = 1_000
 
 
@@ -83,7 +94,7 @@ def resume_failed_probes(tx: Tx, policies: Mapping[int, Policy], now: datetime) 
             params = {"endpoint": endpoint_id, "now": now, "until": until, "limit": MAX_SCANNED_RETRIES}
             delivery_ids: list[int] = []
             for priority in QUEUED_PRIORITIES:
-                tx.execute(_FAILED_PROBES_SQL, {**params, "priority": priority})
+                tx.execute(_FIND_FAILED_PROBES, {**params, "priority": priority})
                 delivery_ids += [delivery_id for (delivery_id,) in tx.fetchall()]
             mark_endpoints_due(tx, [endpoint_id], now)
             tx.execute(

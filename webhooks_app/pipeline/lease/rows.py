@@ -10,15 +10,46 @@ from ..work import ClaimedDelivery
 
 # The size of an event that an earlier release stored is known only if its outbox is in this database.
 # `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
-_COLUMNS = """id, endpoint_id, event_id, attempts, step, deferrals, lapses, {occurred}, {created}, {started},
-{expires}, lease_token IS NOT NULL, lane, priority, {due_at}, dead_letter, batch, {delayed_until},
-(SELECT COALESCE(e.body_bytes, (SELECT length(o.body) FROM webhooks_app_outboxentry o
- WHERE o.id = LOOKUP(e.outbox_id) AND (o.event_id = e.public_id) IS TRUE))
- FROM webhooks_app_event e WHERE e.id = LOOKUP(event_id) ORDER BY e.id)"""
+# `LOOKUP()` is not SQL. See `Dialect.bind()`.
+# No alias may be named `due_at`, because `ORDER BY due_at` would then sort by it instead of using the index.
+_COLUMNS = """
+    id,
+    endpoint_id,
+    event_id,
+    attempts,
+    step,
+    deferrals,
+    lapses,
+    {occurred} AS occurred,
+    {created} AS created,
+    {started} AS started,
+    {expires} AS expires,
+    lease_token IS NOT NULL AS has_lease_token,
+    lane,
+    priority,
+    {due} AS due,
+    dead_letter,
+    batch,
+    {delayed_until} AS delayed_until,
+    (
+        SELECT COALESCE(
+            e.body_bytes,
+            (
+                SELECT length(o.body)
+                FROM webhooks_app_outboxentry o
+                WHERE o.id = LOOKUP(e.outbox_id)
+                    AND (o.event_id = e.public_id) IS TRUE
+            )
+        )
+        FROM webhooks_app_event e
+        WHERE e.id = LOOKUP(event_id)
+        ORDER BY e.id
+    ) AS body_bytes
+"""
 
 
 class DeliveryRow(NamedTuple):
-    """A row of `_COLUMNS`, with Unix timestamps. `due_at` is NULL in descheduled and finished rows."""
+    """A row of `_COLUMNS`, with Unix timestamps. `due` is NULL in descheduled and finished rows."""
 
     id: int
     endpoint_id: int
@@ -27,14 +58,14 @@ class DeliveryRow(NamedTuple):
     step: int
     deferrals: int
     lapses: int
-    occurred_at: float
-    created_at: float
-    started_at: float
-    expires_at: float | None
+    occurred: float
+    created: float
+    started: float
+    expires: float | None
     has_lease_token: bool
     lane: str | None
     priority: int
-    due_at: float
+    due: float
     dead_letter: str | None
     batch: UUID | str | None
     delayed_until: float | None
@@ -49,7 +80,7 @@ def get_columns_sql(dialect: Dialect) -> str:
         created=dialect.epoch_sql("created_at"),
         started=dialect.epoch_sql("COALESCE(started_at, created_at)"),
         expires=dialect.epoch_sql("expires_at"),
-        due_at=dialect.epoch_sql("due_at"),
+        due=dialect.epoch_sql("due_at"),
         delayed_until=dialect.epoch_sql("delayed_until"),
     )
 
@@ -65,15 +96,15 @@ def build_delivery(row: DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDeliv
         deferrals=row.deferrals,
         # `lapses` counts expired leases. If the row still has a lease token, its previous lease expired.
         lapses=row.lapses + bool(row.has_lease_token),
-        occurred=row.occurred_at,
-        created=row.created_at,
-        started=row.started_at,
-        expires=row.expires_at,
+        occurred=row.occurred,
+        created=row.created,
+        started=row.started,
+        expires=row.expires,
         generation=endpoint.state.generation,
         priority=row.priority,
         lane=row.lane,
-        held=endpoint.get_paused_or_suspended_seconds(row.started_at),
-        due=row.due_at,
+        held=endpoint.get_paused_or_suspended_seconds(row.started),
+        due=row.due,
         dead_letter=row.dead_letter,
         batch=row.batch,
         delayed_until=row.delayed_until,

@@ -22,8 +22,13 @@ from .record import record_timeouts
 # A search is repeated if it finished, descheduled or timed out deliveries, because others may follow them.
 MAX_SEARCHES: Final = 5
 
-_CLAIM: Final = """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
-due_at = COALESCE(due_at, %(now)s) WHERE id IN %(ids)s"""
+_CLAIM_DELIVERIES: Final = """
+    UPDATE webhooks_app_delivery
+    SET lease_token = %(token)s,
+        lease_until = %(until)s,
+        due_at = COALESCE(due_at, %(now)s)
+    WHERE id IN %(ids)s
+"""
 
 
 @dataclass(slots=True)
@@ -56,7 +61,7 @@ def claim_oldest(tx: Tx, endpoint_id: int, limit: int) -> PullResult:
     oldest = list(merge(*groups, key=lambda delivery: delivery.event_id))  # Each group keeps its order.
     if batch := oldest[: get_batch_size(endpoint.policy, (delivery.step for delivery in oldest), limit)]:
         ids = [delivery.id for delivery in batch]
-        tx.execute(_CLAIM, {"token": lease.token, "until": until, "now": now, "ids": ids})
+        tx.execute(_CLAIM_DELIVERIES, {"token": lease.token, "until": until, "now": now, "ids": ids})
         lease.groups = (tuple(batch),)
     return pull
 

@@ -25,13 +25,27 @@ VISIT_INTERVAL: Final = MAX_LIMIT_WAIT
 # A visit checks this many of the oldest deliveries of each priority.
 MAX_CHECKED: Final = 2_000
 
-_OLDEST: Final = """SELECT id, due_at, lease_until, expires_at, occurred_at,
-COALESCE(started_at, created_at) AS started FROM webhooks_app_delivery
-WHERE endpoint_id = %(endpoint)s AND priority = %(priority)s AND state = 'pending'
-ORDER BY due_at, id LIMIT %(checked)s"""
-_PAST_DEADLINE: Final = f"""SELECT id FROM ({_OLDEST}) AS oldest
-WHERE (lease_until IS NULL OR lease_until < %(now)s) AND (due_at <= %(due_by)s OR expires_at <= %(now)s
-OR occurred_at <= %(occurred_by)s OR started <= %(started_by)s) LIMIT %(limit)s"""
+_READ_OLDEST: Final = """
+    SELECT id, due_at, lease_until, expires_at, occurred_at, COALESCE(started_at, created_at) AS started
+    FROM webhooks_app_delivery
+    WHERE endpoint_id = %(endpoint)s
+        AND priority = %(priority)s
+        AND state = 'pending'
+    ORDER BY due_at, id
+    LIMIT %(checked)s
+"""
+_FIND_PAST_DEADLINE: Final = f"""
+    SELECT id
+    FROM ({_READ_OLDEST}) AS oldest
+    WHERE (lease_until IS NULL OR lease_until < %(now)s)
+        AND (
+            due_at <= %(due_by)s
+            OR expires_at <= %(now)s
+            OR occurred_at <= %(occurred_by)s
+            OR started <= %(started_by)s
+        )
+    LIMIT %(limit)s
+"""
 _PRIORITIES: Final = ({"priority": "int"}, [(priority,) for priority in Delivery.Priority.values])
 _QUEUED_PRIORITIES: Final = ({"priority": "int"}, [(priority,) for priority in QUEUED_PRIORITIES])
 
@@ -72,14 +86,16 @@ def _finish_overdue(tx: Tx, endpoint: EndpointSnapshot, candidates: Candidates, 
         "checked": MAX_CHECKED,
         "limit": MAX_FINISHED_PER_LEASE,
     }
-    ids = [delivery_id for (delivery_id,) in tx.query_for_each(_PAST_DEADLINE, params, _QUEUED_PRIORITIES)]
+    ids = [
+        delivery_id for (delivery_id,) in tx.query_for_each(_FIND_PAST_DEADLINE, params, _QUEUED_PRIORITIES)
+    ]
     deliveries = [row.delivery for row in read_leases(tx, endpoint, ids)]
     return finish_unsendable(tx, candidates, deliveries, endpoint, now=now) or has_more
 
 
 def _release_delayed(tx: Tx, endpoint_id: int, now: datetime) -> bool:
     """Queue a batch of the delayed deliveries that are due, and return whether it was full."""
-    first = tx.query(_OLDEST, {"endpoint": endpoint_id, "priority": DELAYED, "checked": 1})
+    first = tx.query(_READ_OLDEST, {"endpoint": endpoint_id, "priority": DELAYED, "checked": 1})
     is_due = any((tx.dialect.parse_datetime(due_at) or now) <= now for _, due_at, *_ in first)
     return is_due and release_due(tx, [endpoint_id], now) >= MAX_RELEASED
 
@@ -104,7 +120,9 @@ def _warn_if_idle(endpoint: EndpointSnapshot, now: datetime) -> HealthChange | N
 
 def _schedule_visit(tx: Tx, endpoint: EndpointSnapshot, now: datetime, *, has_more: bool) -> None:
     state = endpoint.state
-    has_pending = tx.query_for_each(_OLDEST, {"endpoint": endpoint.endpoint_id, "checked": 1}, _PRIORITIES)
+    has_pending = tx.query_for_each(
+        _READ_OLDEST, {"endpoint": endpoint.endpoint_id, "checked": 1}, _PRIORITIES
+    )
     state.due_at = EPOCH if has_pending else None
     if not has_pending and not endpoint.lookup_failed:
         state.blocked_at = None

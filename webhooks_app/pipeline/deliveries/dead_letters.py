@@ -22,19 +22,51 @@ from ..work import FailedDelivery
 # Deliveries with these errors are not forwarded, because the payload is gone or the endpoint was deleted.
 _EXCLUDED_ERRORS: Final = frozenset({"event_unavailable", "endpoint_deleted"})
 
-_TARGETS_SQL: Final = """SELECT e.id, e.public_id, t.id FROM webhooks_app_endpoint e
-JOIN webhooks_app_endpoint t ON t.public_id = LOOKUP(e.dead_letter_to) AND t.deleted_at IS NULL
-WHERE e.id IN %(ids)s"""
+_READ_TARGETS: Final = """
+    SELECT e.id, e.public_id, t.id
+    FROM webhooks_app_endpoint e
+    JOIN webhooks_app_endpoint t
+        ON t.public_id = LOOKUP(e.dead_letter_to)
+        AND t.deleted_at IS NULL
+    WHERE e.id IN %(ids)s
+"""
 
 _LETTER_TYPES: Final = {"target": "bigint", "event": "bigint", "failed": "bigint", "attributes": "text"}
 # The target has the same owner as the endpoint that failed, so it needs the same `turn`.
-_INSERT: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority, turn,
-occurred_at, due_at, started_at, dead_letter, delayed_until, {INITIAL_COLUMNS})
-SELECT v.target, v.event, 0, {RETRY}, d.turn, d.occurred_at, %(now)s, %(now)s, v.attributes,
-CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END, {INITIAL_VALUES} FROM %(letters)s
-JOIN webhooks_app_delivery d ON d.id = LOOKUP(v.failed)
-WHERE d.dead_letter IS NULL AND d.id IN %(ids)s ORDER BY v.target, v.event, v.failed
-ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING endpoint_id, event_id, dead_letter"""
+_INSERT_DEAD_LETTERS: Final = f"""
+    INSERT INTO webhooks_app_delivery (
+        endpoint_id,
+        event_id,
+        position,
+        priority,
+        turn,
+        occurred_at,
+        due_at,
+        started_at,
+        dead_letter,
+        delayed_until,
+        {INITIAL_COLUMNS}
+    )
+    SELECT
+        v.target AS endpoint_id,
+        v.event AS event_id,
+        0 AS position,
+        {RETRY} AS priority,
+        d.turn,
+        d.occurred_at,
+        %(now)s AS due_at,
+        %(now)s AS started_at,
+        v.attributes AS dead_letter,
+        CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END AS delayed_until,
+        {INITIAL_VALUES}
+    FROM %(letters)s
+    JOIN webhooks_app_delivery d ON d.id = LOOKUP(v.failed)
+    WHERE d.dead_letter IS NULL
+        AND d.id IN %(ids)s
+    ORDER BY v.target, v.event, v.failed
+    ON CONFLICT (endpoint_id, event_id) DO NOTHING
+    RETURNING endpoint_id, event_id, dead_letter
+"""
 
 
 class _Letter(NamedTuple):
@@ -53,7 +85,7 @@ def write_dead_letters(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) 
     forwarded = [each for each in failed if each.error not in _EXCLUDED_ERRORS]
     if not forwarded:
         return set()
-    tx.execute(_TARGETS_SQL, {"ids": {delivery.endpoint_id for delivery in forwarded}})
+    tx.execute(_READ_TARGETS, {"ids": {delivery.endpoint_id for delivery in forwarded}})
     targets = {endpoint_id: (public_id, target_id) for endpoint_id, public_id, target_id in tx.fetchall()}
     letters = []
     for each in forwarded:
@@ -79,7 +111,8 @@ def _insert_letters(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_
     """Insert the deliveries, and return the letters that were skipped."""
     values = tx.dialect.values_table(_LETTER_TYPES, letters)
     tx.execute(
-        _INSERT, {"now": now, "letters": values, "ids": [letter.failed_delivery_id for letter in letters]}
+        _INSERT_DEAD_LETTERS,
+        {"now": now, "letters": values, "ids": [letter.failed_delivery_id for letter in letters]},
     )
     inserted = set(tx.fetchall())
     return [each for each in letters if (each.target_id, each.event_id, each.attributes) not in inserted]

@@ -18,27 +18,64 @@ from .ordering import schedule_group_heads
 
 # A pending delivery can have the error `event_unavailable` only from before it was replayed. That error is
 # not kept, because it would prevent a dead letter.
-_FINISH = """UPDATE webhooks_app_delivery SET state = %(state)s,
-last_error = COALESCE(NULLIF(%(error)s, ''), NULLIF(last_error, 'event_unavailable'), ''),
-finished_at = %(now)s, due_at = NULL, lease_token = NULL, lease_until = NULL
-WHERE id IN %(ids)s AND state = 'pending' AND (lease_until IS NULL OR lease_until < %(now)s)
-RETURNING id, endpoint_id, event_id, state, last_error, attempts, {occurred}, {created}, lane"""
+_FINISH_DELIVERIES = """
+    UPDATE webhooks_app_delivery
+    SET state = %(state)s,
+        last_error = COALESCE(NULLIF(%(error)s, ''), NULLIF(last_error, 'event_unavailable'), ''),
+        finished_at = %(now)s,
+        due_at = NULL,
+        lease_token = NULL,
+        lease_until = NULL
+    WHERE id IN %(ids)s
+        AND state = 'pending'
+        AND (lease_until IS NULL OR lease_until < %(now)s)
+    RETURNING
+        id AS delivery_id,
+        endpoint_id,
+        event_id,
+        state,
+        last_error AS error,
+        attempts,
+        {occurred} AS occurred,
+        {created} AS created,
+        lane
+"""
 # A delivery that is pending only because it was replayed remains a success.
-_WITHDRAW = """UPDATE webhooks_app_delivery
-SET state = CASE WHEN first_delivered_at IS NULL THEN 'cancelled' ELSE 'delivered' END,
-last_error = CASE WHEN first_delivered_at IS NULL THEN %(reason)s ELSE '' END,
-finished_at = COALESCE(first_delivered_at, %(now)s), due_at = NULL, lease_token = NULL, lease_until = NULL
-WHERE id IN %(ids)s AND (state = 'pending' OR (state IN %(failed_states)s AND first_delivered_at IS NULL))
-AND (lease_until IS NULL OR lease_until < %(now)s)
-RETURNING id, endpoint_id, event_id, state, '', attempts, NULL, NULL, lane"""
+_WITHDRAW_DELIVERIES = """
+    UPDATE webhooks_app_delivery
+    SET state = CASE WHEN first_delivered_at IS NULL THEN 'cancelled' ELSE 'delivered' END,
+        last_error = CASE WHEN first_delivered_at IS NULL THEN %(reason)s ELSE '' END,
+        finished_at = COALESCE(first_delivered_at, %(now)s),
+        due_at = NULL,
+        lease_token = NULL,
+        lease_until = NULL
+    WHERE id IN %(ids)s
+        AND (state = 'pending' OR (state IN %(failed_states)s AND first_delivered_at IS NULL))
+        AND (lease_until IS NULL OR lease_until < %(now)s)
+    RETURNING
+        id AS delivery_id,
+        endpoint_id,
+        event_id,
+        state,
+        '' AS error,
+        attempts,
+        NULL AS occurred,
+        NULL AS created,
+        lane
+"""
 
 
 def stop_awaiting_receipts(tx: Tx, delivery_ids: Collection[int], *, status: str) -> None:
     """Give a final status to the attempts of finished deliveries that still await a receipt."""
     if delivery_ids:
         tx.execute(
-            """UPDATE webhooks_app_attempt SET status = %(status)s, next_attempt_at = NULL
-            WHERE delivery_id IN %(ids)s AND status = 'awaiting_receipt'""",
+            """
+            UPDATE webhooks_app_attempt
+            SET status = %(status)s,
+                next_attempt_at = NULL
+            WHERE delivery_id IN %(ids)s
+                AND status = 'awaiting_receipt'
+            """,
             {"status": status, "ids": delivery_ids},
         )
 
@@ -66,7 +103,7 @@ def finish_without_request(
     if not delivery_ids:
         return [], set()
     tx.execute(
-        _FINISH.format(
+        _FINISH_DELIVERIES.format(
             occurred=tx.dialect.epoch_sql("occurred_at"), created=tx.dialect.epoch_sql("created_at")
         ),
         {"state": str(state), "error": error, "now": now, "ids": delivery_ids},
@@ -74,14 +111,17 @@ def finish_without_request(
     rows = tx.fetchall()
     failed = [FailedDelivery(*columns) for *columns, _lane in rows]
     # The `dead_lettered` counter includes every delivery that finishes without success.
-    for endpoint_id, count in sorted(Counter(each.endpoint_id for each in failed).items()):
+    for endpoint_id, count in sorted(Counter(delivery.endpoint_id for delivery in failed).items()):
         tx.execute(
-            """UPDATE webhooks_app_endpointstate SET dead_lettered = dead_lettered + %(count)s
-            WHERE endpoint_id = %(endpoint)s""",
+            """
+            UPDATE webhooks_app_endpointstate
+            SET dead_lettered = dead_lettered + %(count)s
+            WHERE endpoint_id = %(endpoint)s
+            """,
             {"count": count, "endpoint": endpoint_id},
         )
     count_finished_without_request(tx, failed)
-    attempted_ids = [each.delivery_id for each in failed if each.attempts]
+    attempted_ids = [delivery.delivery_id for delivery in failed if delivery.attempts]
     stop_awaiting_receipts(tx, attempted_ids, status="failed" if state == CANCELLED else "dead")
     # The next deliveries of their ordering groups become due.
     lanes = {(endpoint_id, lane) for _id, endpoint_id, *_, lane in rows if lane is not None}
@@ -96,7 +136,10 @@ def withdraw(tx: Tx, delivery_ids: Collection[int], now: datetime, *, reason: st
     """
     if not delivery_ids:
         return
-    tx.execute(_WITHDRAW, {"reason": reason, "now": now, "ids": delivery_ids, "failed_states": FAILED_STATES})
+    tx.execute(
+        _WITHDRAW_DELIVERIES,
+        {"reason": reason, "now": now, "ids": delivery_ids, "failed_states": FAILED_STATES},
+    )
     rows = [(FailedDelivery(*columns), lane) for *columns, lane in tx.fetchall()]
     count_finished_without_request(tx, [row for row, _ in rows if row.state == CANCELLED])
     stop_awaiting_receipts(tx, [row.delivery_id for row, _ in rows if row.attempts], status="failed")

@@ -53,18 +53,54 @@ POSITION_COUNTER: Final = "position"
 POSITION_GAP: Final = 1 << 20
 
 _IS_ORDERED = "state = 'pending' AND lane IS NOT NULL"
-_GROUP = f"webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND lane = %(lane)s AND {_IS_ORDERED}"
-_HEADS = f"""SELECT {{columns}}, lane, COALESCE(due_at > %(now)s, FALSE),
-COALESCE(lease_until >= %(now)s, FALSE) FROM {_GROUP} ORDER BY position LIMIT %(limit)s"""
-_FIRST = f"SELECT id, endpoint_id, due_at FROM {_GROUP} ORDER BY position LIMIT %(limit)s"
-_LAST = f"SELECT position FROM {_GROUP} ORDER BY position DESC LIMIT 1"
+_IS_IN_GROUP = f"endpoint_id = %(endpoint)s AND lane = %(lane)s AND {_IS_ORDERED}"
+_READ_HEADS = f"""
+    SELECT
+        {{columns}},
+        lane,
+        COALESCE(due_at > %(now)s, FALSE) AS is_due_later,
+        COALESCE(lease_until >= %(now)s, FALSE) AS is_leased
+    FROM webhooks_app_delivery
+    WHERE {_IS_IN_GROUP}
+    ORDER BY position
+    LIMIT %(limit)s
+"""
+_READ_HEAD_DUE_TIMES = f"""
+    SELECT id, endpoint_id, due_at
+    FROM webhooks_app_delivery
+    WHERE {_IS_IN_GROUP}
+    ORDER BY position
+    LIMIT %(limit)s
+"""
+_READ_LAST_POSITION = f"""
+    SELECT position
+    FROM webhooks_app_delivery
+    WHERE {_IS_IN_GROUP}
+    ORDER BY position DESC
+    LIMIT 1
+"""
 # This scans the due rows instead of the group, which can have millions of descheduled rows. It includes rows
 # with an expired lease, because they hide other rows too.
-_DUE = f"""SELECT id, endpoint_id, lane FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s
-AND priority = {Delivery.Priority.ORDERED} AND state = 'pending' AND due_at <= %(now)s
-AND (lease_until IS NULL OR lease_until < %(now)s) ORDER BY due_at, id LIMIT %(limit)s"""
-_OTHER_LANES = f"""SELECT endpoint_id FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s
-AND lane > '' AND {_IS_ORDERED} ORDER BY lane LIMIT 1"""
+_READ_DUE_ROWS = f"""
+    SELECT id, endpoint_id, lane
+    FROM webhooks_app_delivery
+    WHERE endpoint_id = %(endpoint)s
+        AND priority = {Delivery.Priority.ORDERED}
+        AND state = 'pending'
+        AND due_at <= %(now)s
+        AND (lease_until IS NULL OR lease_until < %(now)s)
+    ORDER BY due_at, id
+    LIMIT %(limit)s
+"""
+_FIND_OTHER_GROUP = f"""
+    SELECT endpoint_id
+    FROM webhooks_app_delivery
+    WHERE endpoint_id = %(endpoint)s
+        AND lane > ''
+        AND {_IS_ORDERED}
+    ORDER BY lane
+    LIMIT 1
+"""
 _ENDPOINT_KEY = {"endpoint": "bigint"}
 _GROUP_KEY = {"endpoint": "bigint", "lane": "text"}
 
@@ -122,7 +158,7 @@ def read_heads(
     """Read at most `limit` of the oldest rows of each group. `columns` must start with id and endpoint_id."""
     heads: dict[Lane, list[OrderedRow]] = {}
     rows = tx.query_for_each(
-        _HEADS.format(columns=columns), {"now": now, "limit": limit}, (_GROUP_KEY, lanes)
+        _READ_HEADS.format(columns=columns), {"now": now, "limit": limit}, (_GROUP_KEY, lanes)
     )
     for delivery_id, endpoint_id, *others, lane, is_due_later, is_leased in rows:
         row = OrderedRow((delivery_id, endpoint_id, *others), bool(is_due_later), bool(is_leased))
@@ -151,7 +187,7 @@ def _advance_counter(alias: str, count: int) -> None:
 
 def _read_last_position(tx: Tx, lanes: Collection[Lane]) -> int:
     """Return the highest position of any pending row in these groups, or 0 if they are empty."""
-    rows = tx.query_for_each(_LAST, {}, (_GROUP_KEY, sorted(lanes)))
+    rows = tx.query_for_each(_READ_LAST_POSITION, {}, (_GROUP_KEY, sorted(lanes)))
     return max((int(position) for (position,) in rows), default=0)
 
 
@@ -168,7 +204,7 @@ def deschedule_blocked(
         if lane == FIFO_LANE and row.is_leased
     }
     keys = [(endpoint_id,) for endpoint_id, _ in sorted(sending_fifo_lanes)]
-    ids_with_other_lanes = {key for (key,) in tx.query_for_each(_OTHER_LANES, {}, (_ENDPOINT_KEY, keys))}
+    ids_with_other_lanes = {key for (key,) in tx.query_for_each(_FIND_OTHER_GROUP, {}, (_ENDPOINT_KEY, keys))}
     lanes_to_deschedule = {
         (endpoint_id, lane)
         for endpoint_id, lane in blocked
@@ -178,7 +214,7 @@ def deschedule_blocked(
     # Deschedule at least as many rows as a lease reads, or the next lease would read them again.
     limit = max(MAX_GROUP_SIZE, MAX_DESCHEDULED_PER_LEASE // max(1, len(endpoint_ids)))
     keys = [(endpoint_id,) for endpoint_id in endpoint_ids]
-    due_rows = tx.query_for_each(_DUE, {"now": now, "limit": limit}, (_ENDPOINT_KEY, keys))
+    due_rows = tx.query_for_each(_READ_DUE_ROWS, {"now": now, "limit": limit}, (_ENDPOINT_KEY, keys))
     to_deschedule = {
         delivery_id: endpoint_id
         for delivery_id, endpoint_id, lane in due_rows
@@ -204,7 +240,7 @@ def schedule_group_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limi
 
     Return the IDs of the endpoints at which a descheduled row became due.
     """
-    rows = tx.query_for_each(_FIRST, {"limit": limit}, (_GROUP_KEY, sorted(set(lanes))))
+    rows = tx.query_for_each(_READ_HEAD_DUE_TIMES, {"limit": limit}, (_GROUP_KEY, sorted(set(lanes))))
     descheduled = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}
     if descheduled:
         tx.execute(

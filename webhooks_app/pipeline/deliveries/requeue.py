@@ -103,13 +103,31 @@ _REOPEN_COLUMN_TYPES: Final = {
     "new_priority": "int",
 }
 # The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
-_REOPEN: Final = f"""UPDATE webhooks_app_delivery SET {KEEP_FAILURE_TIME},
-state = 'pending', lane = v.new_lane,
-position = v.new_position, priority = v.new_priority, due_at = %(now)s, started_at = %(now)s, batch = NULL,
-finished_at = NULL, step = 0, deferrals = 0, lapses = 0, lease_token = NULL, lease_until = NULL,
-last_error = CASE WHEN last_error = '{SUPERSEDED}' THEN '' ELSE last_error END
-FROM %(rows)s WHERE id = v.delivery_id AND id IN %(ids)s AND state <> 'pending' AND {{condition}}
-AND (lease_until IS NULL OR lease_until < %(now)s) RETURNING id"""
+_REOPEN_DELIVERIES: Final = f"""
+    UPDATE webhooks_app_delivery
+    SET {KEEP_FAILURE_TIME},
+        state = 'pending',
+        lane = v.new_lane,
+        position = v.new_position,
+        priority = v.new_priority,
+        due_at = %(now)s,
+        started_at = %(now)s,
+        batch = NULL,
+        finished_at = NULL,
+        step = 0,
+        deferrals = 0,
+        lapses = 0,
+        lease_token = NULL,
+        lease_until = NULL,
+        last_error = CASE WHEN last_error = '{SUPERSEDED}' THEN '' ELSE last_error END
+    FROM %(rows)s
+    WHERE id = v.delivery_id
+        AND id IN %(ids)s
+        AND state <> 'pending'
+        AND {{condition}}
+        AND (lease_until IS NULL OR lease_until < %(now)s)
+    RETURNING id
+"""
 
 
 def _reopen(
@@ -130,7 +148,7 @@ def _reopen(
     if not values:
         return []
     tx.execute(
-        _REOPEN.format(condition="TRUE" if include_delivered else "state <> 'delivered'"),
+        _REOPEN_DELIVERIES.format(condition="TRUE" if include_delivered else "state <> 'delivered'"),
         {
             "now": now,
             "rows": tx.dialect.values_table(_REOPEN_COLUMN_TYPES, values),
@@ -145,12 +163,41 @@ _INSERT_COLUMN_TYPES: Final = get_column_types(
 )
 # As in fan-out, only an endpoint that serves several tenants gets a `turn`, which costs an index entry.
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
-_CREATE: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority,
-occurred_at, expires_at, delayed_until, turn, due_at, started_at, {INITIAL_COLUMNS})
-SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until,
-CASE WHEN (SELECT e.tenant_id IS NULL FROM webhooks_app_endpoint e WHERE e.id = %(endpoint)s) THEN turn END,
-%(now)s, %(now)s, {INITIAL_VALUES} FROM %(rows)s WHERE TRUE
-ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING id"""
+_CREATE_DELIVERIES: Final = f"""
+    INSERT INTO webhooks_app_delivery (
+        endpoint_id,
+        event_id,
+        position,
+        lane,
+        priority,
+        occurred_at,
+        expires_at,
+        delayed_until,
+        turn,
+        due_at,
+        started_at,
+        {INITIAL_COLUMNS}
+    )
+    SELECT
+        endpoint_id,
+        event_id,
+        position,
+        lane,
+        priority,
+        occurred_at,
+        expires_at,
+        delayed_until,
+        CASE
+            WHEN (SELECT e.tenant_id IS NULL FROM webhooks_app_endpoint e WHERE e.id = %(endpoint)s) THEN turn
+        END AS turn,
+        %(now)s AS due_at,
+        %(now)s AS started_at,
+        {INITIAL_VALUES}
+    FROM %(rows)s
+    WHERE TRUE
+    ON CONFLICT (endpoint_id, event_id) DO NOTHING
+    RETURNING id
+"""
 
 
 def _create(
@@ -181,7 +228,7 @@ def _create(
     if not rows:
         return []
     values = tx.dialect.values_table(_INSERT_COLUMN_TYPES, rows)
-    tx.execute(_CREATE, {"now": now, "endpoint": endpoint_id, "rows": values})
+    tx.execute(_CREATE_DELIVERIES, {"now": now, "endpoint": endpoint_id, "rows": values})
     return [delivery_id for (delivery_id,) in tx.fetchall()]
 
 
@@ -206,15 +253,24 @@ def restart(
         return 0
     mark_endpoints_due(tx, [endpoint_id], now)
     tx.execute(
-        f"""UPDATE webhooks_app_delivery SET step = 0, deferrals = 0, started_at = %(now)s,
-        priority = CASE WHEN lane IS NULL THEN COALESCE(%(priority)s, priority) ELSE priority END,
-        due_at = CASE WHEN due_at > %(now)s THEN %(now)s ELSE due_at END
-        WHERE id IN %(ids)s AND state = 'pending' AND priority <> {DELAYED}
-        AND (lease_until IS NULL OR lease_until < %(now)s)""",
+        f"""
+        UPDATE webhooks_app_delivery
+        SET step = 0,
+            deferrals = 0,
+            started_at = %(now)s,
+            priority = CASE WHEN lane IS NULL THEN COALESCE(%(priority)s, priority) ELSE priority END,
+            due_at = CASE WHEN due_at > %(now)s THEN %(now)s ELSE due_at END
+        WHERE id IN %(ids)s
+            AND state = 'pending'
+            AND priority <> {DELAYED}
+            AND (lease_until IS NULL OR lease_until < %(now)s)
+        """,
         {"now": now, "priority": priority, "ids": [delivery.delivery_id for delivery in waiting]},
     )
     restarted = tx.rowcount
-    schedule_group_heads(tx, {(endpoint_id, each.lane) for each in waiting if each.lane is not None}, now)
+    schedule_group_heads(
+        tx, {(endpoint_id, delivery.lane) for delivery in waiting if delivery.lane is not None}, now
+    )
     return restarted
 
 
@@ -227,8 +283,15 @@ def make_due_now(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: d
         return 0
     mark_endpoints_due(tx, [endpoint_id], now)
     tx.execute(
-        f"""UPDATE webhooks_app_delivery SET due_at = %(now)s WHERE id IN %(ids)s AND state = 'pending'
-        AND priority <> {DELAYED} AND due_at > %(now)s AND (lease_until IS NULL OR lease_until < %(now)s)""",
+        f"""
+        UPDATE webhooks_app_delivery
+        SET due_at = %(now)s
+        WHERE id IN %(ids)s
+            AND state = 'pending'
+            AND priority <> {DELAYED}
+            AND due_at > %(now)s
+            AND (lease_until IS NULL OR lease_until < %(now)s)
+        """,
         {"now": now, "ids": delivery_ids},
     )
     return tx.rowcount

@@ -20,13 +20,32 @@ StoredBody = tuple[bytes | None, str | None, str | None, bool]
 Bodies = dict[int, StoredBody]
 
 # `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
-_PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
-e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
-e.replay_of, e.replay, e.partner_id, o.traceparent, o.attributes,
-COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment,
-o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL
-FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = LOOKUP(e.outbox_id)
-AND e.outbox_alias = %(alias)s AND (o.event_id = e.public_id) IS TRUE WHERE e.id IN %(ids)s ORDER BY e.id"""
+_READ_PAYLOADS = """
+    SELECT
+        e.id,
+        e.public_id,
+        e.type,
+        COALESCE(e.body, o.body) AS body,
+        e.outbox_alias,
+        e.outbox_id,
+        e.tenant_id,
+        (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id) AS retention_days,
+        e.replay_of,
+        e.replay,
+        e.partner_id,
+        o.traceparent,
+        o.attributes,
+        COALESCE(e.subject, e.owner_kind || '/' || e.owner_id) AS subject,
+        e.environment,
+        o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL AS is_cancelled
+    FROM webhooks_app_event e
+    LEFT JOIN webhooks_app_outboxentry o
+        ON o.id = LOOKUP(e.outbox_id)
+        AND e.outbox_alias = %(alias)s
+        AND (o.event_id = e.public_id) IS TRUE
+    WHERE e.id IN %(ids)s
+    ORDER BY e.id
+"""
 
 
 class _PayloadRow(NamedTuple):
@@ -50,7 +69,7 @@ class _PayloadRow(NamedTuple):
 
 def prefetch_payloads(tx: Tx, event_ids: Collection[int]) -> Result:
     """Try to read the rows for `build_payloads()` in the round trip that commits the transaction."""
-    return tx.prefetch(_PAYLOADS_SQL, {"alias": tx.alias, "ids": event_ids})
+    return tx.prefetch(_READ_PAYLOADS, {"alias": tx.alias, "ids": event_ids})
 
 
 def read_payloads(
@@ -65,7 +84,7 @@ def read_payloads(
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up. Canceled
     and erased events are omitted too unless `with_cancelled` is set, so they stay unsent until withdrawn.
     """
-    rows = fetch_rows(alias, _PAYLOADS_SQL, {"alias": alias, "ids": event_ids})
+    rows = fetch_rows(alias, _READ_PAYLOADS, {"alias": alias, "ids": event_ids})
     return build_payloads(alias, event_ids, rows, with_cancelled=with_cancelled)
 
 
@@ -121,15 +140,18 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
     }
 
 
-_OUTBOX_BODIES_SQL = """SELECT id, event_id, body, traceparent, attributes, cancelled_at IS NOT NULL
-FROM webhooks_app_outboxentry WHERE id IN %(ids)s"""
+_READ_OUTBOX_BODIES = """
+    SELECT id, event_id, body, traceparent, attributes, cancelled_at IS NOT NULL AS is_cancelled
+    FROM webhooks_app_outboxentry
+    WHERE id IN %(ids)s
+"""
 
 
 def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodies:
     """Read bodies from another outbox database. Return an empty result if it is unavailable."""
     try:
         with open_cursor(outbox_alias) as tx:
-            tx.execute(_OUTBOX_BODIES_SQL, {"ids": [row.outbox_id for row in rows]})
+            tx.execute(_READ_OUTBOX_BODIES, {"ids": [row.outbox_id for row in rows]})
             stored = {
                 (key, event_id): (bytes(body), traceparent, attributes, is_cancelled)
                 for key, event_id, body, traceparent, attributes, is_cancelled in tx.fetchall()

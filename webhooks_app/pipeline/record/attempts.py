@@ -54,12 +54,25 @@ _TYPES = get_column_types(
 _BATCH_TYPES = {**_TYPES, **get_column_types(Attempt, "batch_id, batch_size, batch_position")}
 _NO_MEMBERSHIP: Final = (None, None, None)
 
-_IS_STORED_INTERMEDIATE: Final = f"""delivery_id IN %(delivery_ids)s AND number > {DETAILED_ATTEMPTS}
-AND status = 'failed' AND "trigger" <> 'manual' AND (length(reply_body) > 0 OR reply_headers <> '[]')"""
-_SIZES_SQL: Final = f"""SELECT delivery_id, sum(length(reply_body) + length(CAST(reply_headers AS text)))
-FROM webhooks_app_attempt WHERE {_IS_STORED_INTERMEDIATE} GROUP BY delivery_id"""
-_CLEAR_SQL: Final = f"""UPDATE webhooks_app_attempt SET reply_headers = '[]', reply_body = %(empty)s
-WHERE {_IS_STORED_INTERMEDIATE}"""
+_IS_STORED_INTERMEDIATE: Final = f"""
+    delivery_id IN %(delivery_ids)s
+    AND number > {DETAILED_ATTEMPTS}
+    AND status = 'failed'
+    AND "trigger" <> 'manual'
+    AND (length(reply_body) > 0 OR reply_headers <> '[]')
+"""
+_MEASURE_RESPONSES: Final = f"""
+    SELECT delivery_id, sum(length(reply_body) + length(CAST(reply_headers AS text)))
+    FROM webhooks_app_attempt
+    WHERE {_IS_STORED_INTERMEDIATE}
+    GROUP BY delivery_id
+"""
+_CLEAR_RESPONSES: Final = f"""
+    UPDATE webhooks_app_attempt
+    SET reply_headers = '[]',
+        reply_body = %(empty)s
+    WHERE {_IS_STORED_INTERMEDIATE}
+"""
 
 
 def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> set[int]:
@@ -99,13 +112,13 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
 
 def _measure_intermediate_responses(tx: Tx, delivery_ids: Collection[int]) -> dict[int, int]:
     """Return the stored bytes by delivery ID, for the deliveries that have such a response."""
-    return dict(tx.query(_SIZES_SQL, {"delivery_ids": delivery_ids})) if delivery_ids else {}
+    return dict(tx.query(_MEASURE_RESPONSES, {"delivery_ids": delivery_ids})) if delivery_ids else {}
 
 
 def _clear_intermediate_responses(tx: Tx, delivery_ids: Collection[int]) -> None:
     """Remove the responses of these deliveries' intermediate failures."""
     if delivery_ids:
-        tx.execute(_CLEAR_SQL, {"delivery_ids": delivery_ids, "empty": b""})
+        tx.execute(_CLEAR_RESPONSES, {"delivery_ids": delivery_ids, "empty": b""})
 
 
 def _charge(
@@ -182,35 +195,41 @@ def _as_json(headers: tuple[tuple[str, str], ...]) -> str:
 
 
 def _build_row(attempt: EvaluatedAttempt, response: StoredResponse) -> tuple[Any, ...]:
-    delivery, outcome, result = attempt.delivery, attempt.outcome, attempt.result
+    delivery = attempt.delivery
+    outcome = attempt.outcome
+    result = attempt.result
+    response_headers, response_body = response
     omit_details = _is_intermediate_failure(attempt) and not current().KEEP_ALL_RESPONSES
-    payload, sent = attempt.send_result.payload, None if omit_details else attempt.send_result.sent
+    payload = attempt.send_result.payload
+    sent = None if omit_details else attempt.send_result.sent
     # An attempt that fails before its request has no span, but it belongs to the trace of its event.
     traceparent = (attempt.send_result.sent and attempt.send_result.sent.traceparent) or (
         payload and payload.traceparent
     )
+    # The values follow `_TYPES`. A NamedTuple with keywords would cost several microseconds per attempt.
     return (
-        f"{attempt.lease.attempt_id(delivery):032x}",
-        None if delivery.is_ping else delivery.id,
-        delivery.endpoint_id,
-        payload.event_id if payload else "",
-        payload.type if payload else "",
-        delivery.number,
-        delivery.trigger,
-        outcome.attempt_status,
-        outcome.error,
-        result.detail,
-        result.http_status,
-        result.duration_ms,
-        attempt.send_result.url,
-        result.target_ip,
-        sent.body_sha256 if sent else None,
-        sent.signature if sent else "",
-        attempt.send_result.sent.summary if attempt.send_result.sent else None,
-        *response,
-        outcome.due_at,
-        attempt.send_result.finished_at,
-        traceparent[_TRACE_ID] if traceparent else None,
+        f"{attempt.lease.attempt_id(delivery):032x}",  # id
+        None if delivery.is_ping else delivery.id,  # delivery_id
+        delivery.endpoint_id,  # endpoint_id
+        payload.event_id if payload else "",  # event_id
+        payload.type if payload else "",  # event_type
+        delivery.number,  # number
+        delivery.trigger,  # trigger
+        outcome.attempt_status,  # status
+        outcome.error,  # error
+        result.detail,  # detail
+        result.http_status,  # http_status
+        result.duration_ms,  # duration_ms
+        attempt.send_result.url,  # url
+        result.target_ip,  # target_ip
+        sent.body_sha256 if sent else None,  # body_sha256
+        sent.signature if sent else "",  # signature
+        attempt.send_result.sent.summary if attempt.send_result.sent else None,  # request_summary
+        response_headers,  # reply_headers
+        response_body,  # reply_body
+        outcome.due_at,  # next_attempt_at
+        attempt.send_result.finished_at,  # created_at
+        traceparent[_TRACE_ID] if traceparent else None,  # trace_id
     )
 
 

@@ -260,7 +260,11 @@ def record_secret_use(tx: Tx, endpoints: Sequence[EndpointSnapshot], now: dateti
         used_at.clear()
     used_at.update({(endpoint.public_id, endpoint.revision): now for endpoint in due})
     tx.execute(
-        """UPDATE webhooks_app_endpointsecret SET last_used_at = %(now)s
-        WHERE endpoint_id IN %(ids)s AND (expires_at IS NULL OR expires_at > %(now)s)""",
+        """
+        UPDATE webhooks_app_endpointsecret
+        SET last_used_at = %(now)s
+        WHERE endpoint_id IN %(ids)s
+            AND (expires_at IS NULL OR expires_at > %(now)s)
+        """,
         {"now": now, "ids": [endpoint.endpoint_id for endpoint in due]},
     )

@@ -88,8 +88,12 @@ def _read_last_positions(tx: Tx, delivery_ids: Sequence[int]) -> dict[int, Chain
     if not delivery_ids:
         return {}
     tx.execute(
-        """SELECT delivery_id, number, hash FROM webhooks_app_evidence WHERE delivery_id IN %(ids)s
-        ORDER BY number""",
+        """
+        SELECT delivery_id, number, hash
+        FROM webhooks_app_evidence
+        WHERE delivery_id IN %(ids)s
+        ORDER BY number
+        """,
         {"ids": delivery_ids},
     )
     return {key: (number, bytes(digest)) for key, number, digest in tx.fetchall()}

@@ -86,14 +86,18 @@ def apply_stored_receipts(
 def fail_unconfirmed_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> None:
     """Mark earlier attempts as failed for deliveries that were retried because no receipt arrived."""
     retried_ids = [
-        each.delivery.id
-        for each in _filter_needing_receipts(evaluated)
-        if each.delivery.number > 1 and (each.delivery.trigger != "manual" or each.fails_permanently)
+        attempt.delivery.id
+        for attempt in _filter_needing_receipts(evaluated)
+        if attempt.delivery.number > 1 and (attempt.delivery.trigger != "manual" or attempt.fails_permanently)
     ]
     if retried_ids:
         tx.execute(
-            """UPDATE webhooks_app_attempt SET status = 'failed'
-            WHERE delivery_id IN %(ids)s AND status = 'awaiting_receipt'""",
+            """
+            UPDATE webhooks_app_attempt
+            SET status = 'failed'
+            WHERE delivery_id IN %(ids)s
+                AND status = 'awaiting_receipt'
+            """,
             {"ids": retried_ids},
         )
 

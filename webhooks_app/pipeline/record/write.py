@@ -176,18 +176,30 @@ def _update_deliveries(tx: Tx, results: LeaseResults, endpoint_ids: Collection[i
     ]
     updates = []
     if delivered_ids := [attempt.delivery.id for attempt in evaluated if attempt.succeeded]:
-        updates.append(tx.query(_DELIVERED, {"now": now, "ids": delivered_ids, "token": token}))
+        updates.append(tx.query(_MARK_DELIVERED, {"now": now, "ids": delivered_ids, "token": token}))
     if rows := [_build_undelivered_row(attempt, now) for attempt in evaluated if not attempt.succeeded]:
         values = tx.dialect.values_table(_UNDELIVERED_TYPES, rows)
         ids = [delivery_id for delivery_id, *_ in rows]
-        updates.append(tx.query(_UNDELIVERED, {"rows": values, "ids": ids, "token": token}))
+        updates.append(tx.query(_UPDATE_UNDELIVERED, {"rows": values, "ids": ids, "token": token}))
     return chain.from_iterable(updates)
 
 
-_DELIVERED = f"""UPDATE webhooks_app_delivery SET state = 'delivered', attempts = attempts + 1, lapses = 0,
-lease_token = NULL, lease_until = NULL, due_at = NULL, last_error = '', finished_at = %(now)s,
-first_delivered_at = COALESCE(first_delivered_at, %(now)s), {KEEP_FAILURE_TIME}
-WHERE id IN %(ids)s AND lease_token = %(token)s RETURNING id"""
+_MARK_DELIVERED = f"""
+    UPDATE webhooks_app_delivery
+    SET state = 'delivered',
+        attempts = attempts + 1,
+        lapses = 0,
+        lease_token = NULL,
+        lease_until = NULL,
+        due_at = NULL,
+        last_error = '',
+        finished_at = %(now)s,
+        first_delivered_at = COALESCE(first_delivered_at, %(now)s),
+        {KEEP_FAILURE_TIME}
+    WHERE id IN %(ids)s
+        AND lease_token = %(token)s
+    RETURNING id
+"""
 
 _UNDELIVERED_TYPES = {
     "delivery": "bigint",
@@ -203,30 +215,55 @@ _UNDELIVERED_TYPES = {
 # A failed probe or manual attempt is not `scheduled`. It changes only the number of attempts and, for a
 # probe, `due_at`.
 # The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
-_UNDELIVERED = f"""UPDATE webhooks_app_delivery SET attempts = attempts + 1, lapses = 0,
-lease_token = NULL, lease_until = NULL,
-state = CASE WHEN v.scheduled THEN v.new_state ELSE state END,
-due_at = CASE WHEN v.scheduled THEN v.due ELSE COALESCE(v.due, due_at) END,
-last_error = CASE WHEN v.scheduled THEN v.error ELSE last_error END,
-step = v.new_step, deferrals = v.new_deferrals,
-finished_at = CASE WHEN v.scheduled THEN v.finished ELSE finished_at END,
-priority = CASE WHEN priority = {Delivery.Priority.LIVE} AND v.scheduled
-THEN {Delivery.Priority.RETRY} ELSE priority END
-FROM %(rows)s WHERE id = v.delivery AND id IN %(ids)s AND lease_token = %(token)s RETURNING id"""
+_UPDATE_UNDELIVERED = f"""
+    UPDATE webhooks_app_delivery
+    SET attempts = attempts + 1,
+        lapses = 0,
+        lease_token = NULL,
+        lease_until = NULL,
+        state = CASE WHEN v.scheduled THEN v.new_state ELSE state END,
+        due_at = CASE WHEN v.scheduled THEN v.due ELSE COALESCE(v.due, due_at) END,
+        last_error = CASE WHEN v.scheduled THEN v.error ELSE last_error END,
+        step = v.new_step,
+        deferrals = v.new_deferrals,
+        finished_at = CASE WHEN v.scheduled THEN v.finished ELSE finished_at END,
+        priority = CASE
+            WHEN priority = {Delivery.Priority.LIVE} AND v.scheduled THEN {Delivery.Priority.RETRY}
+            ELSE priority
+        END
+    FROM %(rows)s
+    WHERE id = v.delivery
+        AND id IN %(ids)s
+        AND lease_token = %(token)s
+    RETURNING id
+"""
 
 
-def _build_undelivered_row(attempt: EvaluatedAttempt, now: datetime) -> tuple[Any, ...]:
+class _UndeliveredRow(NamedTuple):
+    """A row of `_UNDELIVERED_TYPES`."""
+
+    delivery: int
+    new_state: str
+    error: str
+    due: datetime | None
+    new_step: int
+    new_deferrals: int
+    finished: datetime | None
+    scheduled: bool
+
+
+def _build_undelivered_row(attempt: EvaluatedAttempt, now: datetime) -> _UndeliveredRow:
     outcome = attempt.outcome
     finished_at = None if outcome.state == PENDING else now
-    return (
-        attempt.delivery.id,
-        str(outcome.state),
-        outcome.error,
-        None if attempt.fails_permanently else attempt.due_at,
-        outcome.step,
-        outcome.deferrals,
-        finished_at,
-        attempt.delivery.trigger == "schedule" or attempt.fails_permanently,
+    return _UndeliveredRow(
+        delivery=attempt.delivery.id,
+        new_state=str(outcome.state),
+        error=outcome.error,
+        due=None if attempt.fails_permanently else attempt.due_at,
+        new_step=outcome.step,
+        new_deferrals=outcome.deferrals,
+        finished=finished_at,
+        scheduled=attempt.delivery.trigger == "schedule" or attempt.fails_permanently,
     )
 
 
@@ -259,8 +296,15 @@ def _clear_claims(tx: Tx, lease: Lease, ids: Collection[int], due_at: datetime |
     if not ids:
         return set()
     tx.execute(
-        """UPDATE webhooks_app_delivery SET lease_token = NULL, lease_until = NULL,
-        due_at = COALESCE(%(due_at)s, due_at) WHERE id IN %(ids)s AND lease_token = %(token)s RETURNING id""",
+        """
+        UPDATE webhooks_app_delivery
+        SET lease_token = NULL,
+            lease_until = NULL,
+            due_at = COALESCE(%(due_at)s, due_at)
+        WHERE id IN %(ids)s
+            AND lease_token = %(token)s
+        RETURNING id
+        """,
         {"due_at": due_at, "ids": ids, "token": lease.token},
     )
     return {delivery_id for (delivery_id,) in tx.fetchall()}

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from json import dumps, loads
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.db.models import QuerySet
 
@@ -64,18 +64,67 @@ MAX_INDIVIDUAL_REPORTS = 10
 # The `fan_out_cursor` of an event whose partner could not be looked up. See `resolve_partners`.
 PARTNER_UNKNOWN = -1
 
-_ENDPOINTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
-FROM webhooks_app_endpoint WHERE id IN %(ids)s"""
-_TYPES = get_column_types(
-    Event,
-    """public_id, type, tenant_id, partner_id, environment, occurred_at, recorded_at, body, about_endpoint_id,
-    fan_out_cursor""",
-)
-_AUDIT_TYPES = get_column_types(
-    AuditEntry,
-    """public_id, action, actor_kind, actor_id, target_type, target_id, tenant_id, partner_id, request_id,
-    details, created_at""",
-)
+_READ_ENDPOINTS = """
+    SELECT
+        id,
+        public_id,
+        tenant_id,
+        partner_id,
+        environment,
+        formats,
+        policy,
+        policy_overrides
+    FROM webhooks_app_endpoint
+    WHERE id IN %(ids)s
+"""
+
+
+class _EndpointRow(NamedTuple):
+    """A row of `_READ_ENDPOINTS`."""
+
+    id: int
+    public_id: str
+    tenant_id: str | None
+    partner_id: str | None
+    environment: str
+    formats: str | None
+    policy: str
+    policy_overrides: str
+
+
+class _EventRow(NamedTuple):
+    """The columns that are inserted for an operational event."""
+
+    public_id: str
+    type: str
+    tenant_id: str | None
+    partner_id: str | None
+    environment: str
+    occurred_at: datetime
+    recorded_at: datetime
+    body: bytes
+    about_endpoint_id: int
+    fan_out_cursor: int
+
+
+class _AuditRow(NamedTuple):
+    """The columns that are inserted for an audit entry."""
+
+    public_id: str
+    action: str
+    actor_kind: str
+    actor_id: str
+    target_type: str
+    target_id: str
+    tenant_id: str | None
+    partner_id: str | None
+    request_id: str
+    details: str
+    created_at: datetime
+
+
+_TYPES = get_column_types(Event, ", ".join(_EventRow._fields))
+_AUDIT_TYPES = get_column_types(AuditEntry, ", ".join(_AuditRow._fields))
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,29 +248,31 @@ def _describe_failure(delivery: FailedDelivery, event_id: str, event_type: str, 
 
 
 def _read_reported_endpoints(tx: Tx, keys: Collection[int]) -> dict[int, _ReportedEndpoint]:
-    tx.execute(_ENDPOINTS, {"ids": keys})
+    tx.execute(_READ_ENDPOINTS, {"ids": keys})
     endpoints = {
-        key: _ReportedEndpoint(
-            key,
-            public_id,
-            tenant,
-            partner,
-            environment,
-            partner,
-            resolve_policy(*policy).notify_tenant,
-            formats,
+        row.id: _ReportedEndpoint(
+            key=row.id,
+            public_id=row.public_id,
+            tenant_id=row.tenant_id,
+            own_partner_id=row.partner_id,
+            environment=row.environment,
+            partner_id=row.partner_id,
+            notify_tenant=resolve_policy(row.policy, row.policy_overrides).notify_tenant,
+            formats=row.formats,
         )
-        for key, public_id, tenant, partner, environment, formats, *policy in tx.fetchall()
+        for row in map(_EndpointRow._make, tx.fetchall())
     }
-    tenants = {each.tenant_id for each in endpoints.values() if each.tenant_id is not None}
+    tenants = {endpoint.tenant_id for endpoint in endpoints.values() if endpoint.tenant_id is not None}
     partners = look_up_partners(tx, tenants, get_scheduler_state().backoffs.operational_events)
     return {
         key: replace(
-            each, partner_id=partners.get(each.tenant_id), is_partner_known=each.tenant_id in partners
+            endpoint,
+            partner_id=partners.get(endpoint.tenant_id),
+            is_partner_known=endpoint.tenant_id in partners,
         )
-        if each.tenant_id is not None
-        else each
-        for key, each in endpoints.items()
+        if endpoint.tenant_id is not None
+        else endpoint
+        for key, endpoint in endpoints.items()
     }
 
 
@@ -265,16 +316,26 @@ def _insert_events(
     now: datetime,
 ) -> dict[tuple[str, int, str], str]:
     """Insert the events, and return their IDs by kind of change, endpoint and reason."""
-    rows: dict[str, tuple[Any, ...]] = {}
+    rows: dict[str, _EventRow] = {}
     ids: dict[tuple[str, int, str], str] = {}
     for type, change in events:
         endpoint = endpoints[change.endpoint_id]
         event_id = _derive_event_id(type, endpoint, change, now)
         tenant_id = endpoint.tenant_id if endpoint.notify_tenant else None
         body = _build_body(event_id, type, endpoint, change, at=now)
-        scope = (tenant_id, endpoint.partner_id, endpoint.environment)
         cursor = 0 if endpoint.is_partner_known else PARTNER_UNKNOWN
-        rows[event_id] = (event_id, type, *scope, now, now, body, endpoint.key, cursor)
+        rows[event_id] = _EventRow(
+            public_id=event_id,
+            type=type,
+            tenant_id=tenant_id,
+            partner_id=endpoint.partner_id,
+            environment=endpoint.environment,
+            occurred_at=now,
+            recorded_at=now,
+            body=body,
+            about_endpoint_id=endpoint.key,
+            fan_out_cursor=cursor,
+        )
         ids[change.kind, change.endpoint_id, change.reason] = event_id
     if rows:
         tail = "ON CONFLICT (public_id) DO NOTHING"
@@ -307,13 +368,17 @@ def _format_datetimes(data: Mapping[str, Any]) -> dict[str, Any]:
 def _write_audit_entry(
     tx: Tx, action: str, endpoint: _ReportedEndpoint, details: Mapping[str, Any], *, now: datetime
 ) -> None:
-    scope = (
-        "system",
-        "deliveries",
-        "webhook",
-        endpoint.public_id,
-        endpoint.tenant_id,
-        endpoint.own_partner_id,
+    entry = _AuditRow(
+        public_id=new_id("aud"),
+        action=action,
+        actor_kind="system",
+        actor_id="deliveries",
+        target_type="webhook",
+        target_id=endpoint.public_id,
+        tenant_id=endpoint.tenant_id,
+        partner_id=endpoint.own_partner_id,
+        request_id="",
+        details=dumps(details),
+        created_at=now,
     )
-    entry = (new_id("aud"), action, *scope, "", dumps(details), now)
     tx.insert("webhooks_app_auditentry", _AUDIT_TYPES, [entry])

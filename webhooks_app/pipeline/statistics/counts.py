@@ -32,10 +32,16 @@ ADD_ON_CONFLICT = f"ON CONFLICT ({_KEY}) DO UPDATE SET " + ", ".join(
 # The event type, whether the first attempt succeeded, and the seconds from the event to the success.
 LatencySample = tuple[str, bool, float]
 
-_DELIVERY_DETAILS = """SELECT d.id, (SELECT type FROM webhooks_app_event WHERE id = d.event_id), e.tenant_id,
-COALESCE(e.partner_id, (SELECT partner_id FROM webhooks_app_tenant WHERE id = e.tenant_id))
-FROM webhooks_app_delivery d LEFT JOIN webhooks_app_endpoint e ON e.id = LOOKUP(d.endpoint_id)
-WHERE d.id IN %(ids)s"""
+_READ_DELIVERY_DETAILS = """
+    SELECT
+        d.id,
+        (SELECT type FROM webhooks_app_event WHERE id = d.event_id),
+        e.tenant_id,
+        COALESCE(e.partner_id, (SELECT partner_id FROM webhooks_app_tenant WHERE id = e.tenant_id))
+    FROM webhooks_app_delivery d
+    LEFT JOIN webhooks_app_endpoint e ON e.id = LOOKUP(d.endpoint_id)
+    WHERE d.id IN %(ids)s
+"""
 
 
 def count_delivered(tx: Tx, attempt: Attempt, now: datetime, samples: Sequence[LatencySample]) -> None:
@@ -58,7 +64,7 @@ def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery])
     # an old timestamp may already have been added to the totals.
     now = db_now(tx.alias)
     by_id = {delivery.delivery_id: delivery for delivery in deliveries}
-    tx.execute(_DELIVERY_DETAILS, {"ids": by_id})
+    tx.execute(_READ_DELIVERY_DETAILS, {"ids": by_id})
     states: dict[Group, Counter[str]] = defaultdict(Counter)
     limiter = get_scheduler_state().statistic_group_limiter
     for delivery_id, event_type, tenant_id, partner_id in tx.fetchall():

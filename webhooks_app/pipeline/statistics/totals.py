@@ -42,13 +42,32 @@ _MAX_PERIOD = timedelta(hours=1)
 
 _TYPES = get_column_types(Total, "name, label, count")
 _COUNTERS = ("count", *Statistic.STATE_COLUMNS)
-_AGGREGATE_SQL = f"""INSERT INTO webhooks_app_statistic
-(endpoint_id, at, event_type, outcome, error, http_status, latency, {", ".join(_COUNTERS)})
-SELECT {Statistic.ALL_ENDPOINTS}, at, '', outcome, '', 0, latency,
-{", ".join(map("sum({})".format, _COUNTERS))}
-FROM webhooks_app_statistic
-WHERE at >= %(since)s AND at < %(until)s AND endpoint_id > {Statistic.ALL_ENDPOINTS}
-GROUP BY at, outcome, latency"""
+_AGGREGATE_STATISTICS = f"""
+    INSERT INTO webhooks_app_statistic (
+        endpoint_id,
+        at,
+        event_type,
+        outcome,
+        error,
+        http_status,
+        latency,
+        {", ".join(_COUNTERS)}
+    )
+    SELECT
+        {Statistic.ALL_ENDPOINTS} AS endpoint_id,
+        at,
+        '' AS event_type,
+        outcome,
+        '' AS error,
+        0 AS http_status,
+        latency,
+        {", ".join(map("sum({})".format, _COUNTERS))}
+    FROM webhooks_app_statistic
+    WHERE at >= %(since)s
+        AND at < %(until)s
+        AND endpoint_id > {Statistic.ALL_ENDPOINTS}
+    GROUP BY at, outcome, latency
+"""
 _ADD = """ON CONFLICT (name, label) DO UPDATE SET count = webhooks_app_total.count + excluded.count"""
 
 Totals = Counter[tuple[str, str]]
@@ -108,7 +127,7 @@ def _add_period(tx: Tx, until: datetime) -> None:
         # The upsert adds to the stored value, so pass the difference from the previous timestamp.
         counts[_UNTIL] = int(until.timestamp()) - stored_until
         tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], suffix=_ADD)
-        tx.execute(_AGGREGATE_SQL, {"since": since, "until": until})
+        tx.execute(_AGGREGATE_STATISTICS, {"since": since, "until": until})
         tx.execute(
             "DELETE FROM webhooks_app_statistic WHERE endpoint_id < 0 AND at < %(before)s",
             {"before": since - _LATENCY_RETENTION},

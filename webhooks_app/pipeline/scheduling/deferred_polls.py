@@ -8,16 +8,23 @@ from .scheduler_state import get_scheduler_state
 from .states import lock_states
 
 HAS_DEFERRED_POLLS_SQL: Final = "EXISTS (SELECT 1 FROM webhooks_app_deferredpoll)"
-_ENDPOINT_IDS: Final = "SELECT DISTINCT endpoint_id FROM webhooks_app_deferredpoll"
+_READ_ENDPOINT_IDS: Final = "SELECT DISTINCT endpoint_id FROM webhooks_app_deferredpoll"
 # The second condition removes the rows of endpoints that no longer exist.
-_TAKE: Final = """DELETE FROM webhooks_app_deferredpoll WHERE endpoint_id IN %(ids)s OR NOT EXISTS (
-SELECT 1 FROM webhooks_app_endpointstate s WHERE s.endpoint_id = webhooks_app_deferredpoll.endpoint_id)
-RETURNING endpoint_id, due_at"""
+_TAKE_POLLS: Final = """
+    DELETE FROM webhooks_app_deferredpoll
+    WHERE endpoint_id IN %(ids)s
+        OR NOT EXISTS (
+            SELECT 1
+            FROM webhooks_app_endpointstate s
+            WHERE s.endpoint_id = webhooks_app_deferredpoll.endpoint_id
+        )
+    RETURNING endpoint_id, due_at
+"""
 
 
 def apply_deferred_polls(alias: str) -> set[int]:
     """Apply the deferred polls of the endpoints that are no longer locked, and return the endpoint IDs."""
-    endpoint_ids = [endpoint_id for (endpoint_id,) in fetch_rows(alias, _ENDPOINT_IDS)]
+    endpoint_ids = [endpoint_id for (endpoint_id,) in fetch_rows(alias, _READ_ENDPOINT_IDS)]
     if not endpoint_ids:
         return set()
     applied_ids = run_transaction(alias, lambda tx: _apply(tx, endpoint_ids), durable=False, batched=True)
@@ -27,7 +34,7 @@ def apply_deferred_polls(alias: str) -> set[int]:
 
 def _apply(tx: Tx, endpoint_ids: list[int]) -> set[int]:
     states = lock_states(replace(tx, skip_locked=True), endpoint_ids)
-    tx.execute(_TAKE, {"ids": states.rows})
+    tx.execute(_TAKE_POLLS, {"ids": states.rows})
     for endpoint_id, stored_time in tx.fetchall():
         if state := states.rows.get(endpoint_id):
             state.due_at = min(filter(None, [state.due_at, tx.dialect.parse_datetime(stored_time)]))

@@ -298,9 +298,13 @@ def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str,
     # Always insert first. Inserting the missing rows after locking the others could deadlock. ON CONFLICT
     # alone would visit each dead version of an existing row.
     tx.execute(
-        f"""INSERT INTO {_TABLE} (key, tokens, updated_at) SELECT * FROM %(rows)s
+        f"""
+        INSERT INTO {_TABLE} (key, tokens, updated_at)
+        SELECT *
+        FROM %(rows)s
         WHERE (SELECT 1 {tx.dialect.busy_row_sql(_TABLE, "key", "v.key")}) IS NULL
-        ON CONFLICT (key) DO NOTHING""",
+        ON CONFLICT (key) DO NOTHING
+        """,
         {"rows": tx.dialect.values_table(_TYPES, [(key, limits[key].burst, now) for key in keys])},
     )
     _lock(tx, keys)
@@ -366,8 +370,13 @@ def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
         (key, bucket.tokens - bucket.taken, bucket.at) for key, bucket in buckets.items() if bucket.taken
     ]:
         tx.execute(
-            f"""UPDATE {_TABLE} SET tokens = v.tokens, updated_at = v.updated_at FROM %(rows)s
-            WHERE {tx.dialect.is_busy_row_sql(_TABLE, "key", "v.key")}""",
+            f"""
+            UPDATE {_TABLE}
+            SET tokens = v.tokens,
+                updated_at = v.updated_at
+            FROM %(rows)s
+            WHERE {tx.dialect.is_busy_row_sql(_TABLE, "key", "v.key")}
+            """,
             {"rows": tx.dialect.values_table(_TYPES, rows)},
         )
 
@@ -382,7 +391,8 @@ def refund_tokens(
     """
     shared_refunds: Counter[str] = Counter()
     for delivery in released:
-        endpoint, state = lease.endpoints[delivery.endpoint_id], states[delivery.endpoint_id]
+        endpoint = lease.endpoints[delivery.endpoint_id]
+        state = states[delivery.endpoint_id]
         if endpoint.atomic_batches:
             continue  # The whole batch used only one token.
         if endpoint.rate is not None and state.tokens is not None:
@@ -391,8 +401,12 @@ def refund_tokens(
     if shared_refunds:
         _lock(tx, shared_refunds)
         tx.execute(
-            f"""UPDATE {_TABLE} SET tokens = tokens + v.refund FROM %(rows)s
-            WHERE {tx.dialect.is_busy_row_sql(_TABLE, "key", "v.name")}""",
+            f"""
+            UPDATE {_TABLE}
+            SET tokens = tokens + v.refund
+            FROM %(rows)s
+            WHERE {tx.dialect.is_busy_row_sql(_TABLE, "key", "v.name")}
+            """,
             {
                 "rows": tx.dialect.values_table(
                     {"name": "text", "refund": "int"}, sorted(shared_refunds.items())

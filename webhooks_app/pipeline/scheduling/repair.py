@@ -25,23 +25,57 @@ REPAIR_LOCK_NAME = "sweep"
 ENDPOINTS_PER_SWEEP = 2_000
 
 # Each priority is queried in index order, because PostgreSQL may scan the whole table for a plain EXISTS.
-_FIRST = """(SELECT d.due_at FROM webhooks_app_delivery d
- WHERE d.endpoint_id = s.endpoint_id AND d.state = 'pending' AND d.priority = {} AND d.due_at < s.until
- AND (d.lease_until IS NULL OR d.lease_until < s.now) ORDER BY d.due_at, d.id LIMIT 1)"""
-_FIRST_BY_PRIORITY = ", ".join(map(_FIRST.format, Delivery.Priority.values))
-_SUSPECTS = f"""SELECT s.endpoint_id, COALESCE({_FIRST_BY_PRIORITY}) IS NOT NULL
-FROM (SELECT endpoint_id, CASE WHEN due_at IS NULL OR due_at > %(now)s
- OR (paused_at IS NULL AND next_at IS NULL)
- OR (paused_at IS NULL AND next_at > %(late)s AND breaker = 'closed'
- AND (hold_until IS NULL OR hold_until <= %(now)s))
- THEN %(now)s ELSE due_at END AS until, %(now)s AS now
- FROM webhooks_app_endpointstate WHERE endpoint_id > %(after_id)s
- ORDER BY endpoint_id LIMIT %(limit)s) AS s"""
+_FIRST_DUE_TIME = """
+    (
+        SELECT d.due_at
+        FROM webhooks_app_delivery d
+        WHERE d.endpoint_id = s.endpoint_id
+            AND d.state = 'pending'
+            AND d.priority = {priority}
+            AND d.due_at < s.until
+            AND (d.lease_until IS NULL OR d.lease_until < s.now)
+        ORDER BY d.due_at, d.id
+        LIMIT 1
+    )
+"""
+_FIRST_BY_PRIORITY = ", ".join(
+    _FIRST_DUE_TIME.format(priority=priority) for priority in Delivery.Priority.values
+)
+_FIND_SUSPECTS = f"""
+    SELECT s.endpoint_id, COALESCE({_FIRST_BY_PRIORITY}) IS NOT NULL
+    FROM (
+        SELECT
+            endpoint_id,
+            CASE
+                WHEN due_at IS NULL
+                    OR due_at > %(now)s
+                    OR (paused_at IS NULL AND next_at IS NULL)
+                    OR (
+                        paused_at IS NULL
+                        AND next_at > %(late)s
+                        AND breaker = 'closed'
+                        AND (hold_until IS NULL OR hold_until <= %(now)s)
+                    )
+                THEN %(now)s
+                ELSE due_at
+            END AS until,
+            %(now)s AS now
+        FROM webhooks_app_endpointstate
+        WHERE endpoint_id > %(after_id)s
+        ORDER BY endpoint_id
+        LIMIT %(limit)s
+    ) AS s
+"""
 # A deferred poll accounts for the deliveries that the state row does not know yet.
-_EARLIEST = f"""SELECT s.endpoint_id, {_FIRST_BY_PRIORITY}
-FROM (SELECT endpoint_id, %(now)s AS until, %(now)s AS now FROM webhooks_app_endpointstate
-WHERE endpoint_id IN %(ids)s) AS s
-WHERE NOT EXISTS (SELECT 1 FROM webhooks_app_deferredpoll p WHERE p.endpoint_id = s.endpoint_id)"""
+_READ_FIRST_DUE_TIMES = f"""
+    SELECT s.endpoint_id, {_FIRST_BY_PRIORITY}
+    FROM (
+        SELECT endpoint_id, %(now)s AS until, %(now)s AS now
+        FROM webhooks_app_endpointstate
+        WHERE endpoint_id IN %(ids)s
+    ) AS s
+    WHERE NOT EXISTS (SELECT 1 FROM webhooks_app_deferredpoll p WHERE p.endpoint_id = s.endpoint_id)
+"""
 
 
 def repair_poll_times(tx: Tx, now: datetime) -> list[int]:
@@ -78,7 +112,7 @@ def _find_suspects(tx: Tx, now: datetime) -> list[int]:
         return []
     last_id = read_lock_value(tx, REPAIR_LOCK_NAME)
     late = now + LATE_POLL_THRESHOLD
-    tx.execute(_SUSPECTS, {"now": now, "late": late, "after_id": last_id, "limit": ENDPOINTS_PER_SWEEP})
+    tx.execute(_FIND_SUSPECTS, {"now": now, "late": late, "after_id": last_id, "limit": ENDPOINTS_PER_SWEEP})
     rows = dict(tx.fetchall())
     set_lock_value(tx, REPAIR_LOCK_NAME, max(rows, default=0) if len(rows) == ENDPOINTS_PER_SWEEP else 0)
     return [endpoint_id for endpoint_id, is_suspect in rows.items() if is_suspect]
@@ -86,7 +120,7 @@ def _find_suspects(tx: Tx, now: datetime) -> list[int]:
 
 def _read_earliest_due_times(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> dict[int, datetime]:
     """Return the due time of each endpoint's earliest unclaimed delivery, if that delivery is due."""
-    tx.execute(_EARLIEST, {"now": now, "ids": endpoint_ids})
+    tx.execute(_READ_FIRST_DUE_TIMES, {"now": now, "ids": endpoint_ids})
     return {
         endpoint_id: min(due_times)
         for endpoint_id, *by_priority in tx.fetchall()

@@ -126,8 +126,14 @@ def request_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> 
     """
     lock = f"{tx.dialect.row_lock_sql} {tx.dialect.skip_locked_sql}"
     source, params = tx.dialect.bind(
-        f"""FROM {_TABLE} WHERE next_at >= %(since)s AND next_at <= %(until)s
-        ORDER BY next_at LIMIT %(limit)s {lock}""",
+        f"""
+        FROM {_TABLE}
+        WHERE next_at >= %(since)s
+            AND next_at <= %(until)s
+        ORDER BY next_at
+        LIMIT %(limit)s
+        {lock}
+        """,
         {"since": since, "until": until, "limit": limit},
     )
     endpoints = tx.dialect.in_subquery_sql("e.id", f"SELECT endpoint_id {source}")

@@ -16,7 +16,7 @@ process of an earlier release cancels it. It waits for the next complete read, w
 import time
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.db import DatabaseError, connections
 
@@ -35,34 +35,166 @@ POLL_TIME_MARGIN: Final = timedelta(minutes=1)
 # A bookmark lists this many quarantined entries, so that their release does not wait for a complete read.
 MAX_QUARANTINED_IDS: Final = 100
 
-# These conditions match no index by tenant, which PostgreSQL would prefer because it has few live entries.
-_IS_PENDING: Final = "num_nulls(dispatched_at, set_aside_at) = 2"
-_BY_TRANSACTION: Final = f"""(SELECT id FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL
-AND {_IS_PENDING} AND transaction_id {{}} ORDER BY transaction_id LIMIT %(limit)s::bigint)"""
-_KNOWN_IDS: Final = f"""{_BY_TRANSACTION.format(">= %(next_transaction)s")}
-UNION ALL {_BY_TRANSACTION.format("IN %(open_transactions)s")}
-UNION ALL SELECT id FROM webhooks_app_outboxentry WHERE id IN %(entry_ids)s AND {_IS_PENDING}"""
-_FIRST_KNOWN_ID: Final = f"LEAST(%(backlog_id)s::bigint, (SELECT min(id) FROM ({_KNOWN_IDS}) AS known))"
-# PostgreSQL omits the reader's own transaction from a snapshot.
-_SERVER: Final = """concat_ws(' ', pg_postmaster_start_time(), pg_last_wal_replay_lsn(),
-pg_relation_filenode(to_regclass('webhooks_app_outboxentry'))) AS history,
-concat(txid_current_snapshot(), ',', txid_current_if_assigned()) AS snapshot"""
-_QUARANTINED_IDS: Final = f"""ARRAY(SELECT id FROM webhooks_app_outboxentry WHERE set_aside_at IS NOT NULL
-ORDER BY id DESC LIMIT {MAX_QUARANTINED_IDS})"""
+# Every read returns these columns, from which the next bookmark is made. PostgreSQL omits the reader's own
+# transaction from a snapshot.
+_SERVER: Final = """
+    concat_ws(
+        ' ',
+        pg_postmaster_start_time(),
+        pg_last_wal_replay_lsn(),
+        pg_relation_filenode(to_regclass('webhooks_app_outboxentry'))
+    ) AS history,
+    concat(txid_current_snapshot(), ',', txid_current_if_assigned()) AS snapshot
+"""
+_QUARANTINED_IDS: Final = f"""
+    ARRAY(
+        SELECT id
+        FROM webhooks_app_outboxentry
+        WHERE set_aside_at IS NOT NULL
+        ORDER BY id DESC
+        LIMIT {MAX_QUARANTINED_IDS}
+    )
+"""
 
-_TENANT_START: Final = """(SELECT tenant_id, id FROM webhooks_app_outboxentry
-WHERE dispatched_at IS NULL AND set_aside_at IS NULL AND tenant_id {} ORDER BY tenant_id, id LIMIT 1)"""
-# This reads one entry per tenant, so a backlog does not make it slow.
-_FIRST_PENDING_ID: Final = f"""(WITH RECURSIVE starts AS ({_TENANT_START.format(">= ''")}
-UNION ALL SELECT found.* FROM starts, LATERAL {_TENANT_START.format("> starts.tenant_id")} AS found)
-SELECT min(id) FROM (SELECT * FROM starts UNION ALL {_TENANT_START.format("IS NULL")}) AS all_starts)"""
-# Without the index, which a migration may still be building, a bookmark would read the whole outbox.
-_HAS_INDEX: Final = """(SELECT indisvalid FROM pg_index
-WHERE indexrelid = to_regclass('webhooks_outbox_by_transaction'))"""
-_FIRST_POLL_TIME: Final = "(SELECT min(next_at) FROM webhooks_app_endpointstate)"
+# The pending entries that a bookmark leads to: those of later transactions, those of transactions that were
+# open, and those that it lists. `num_nulls()` tests that an entry is pending without matching the index by
+# tenant, which PostgreSQL would prefer because it has few live entries.
+_KNOWN_IDS: Final = """
+    (
+        SELECT id
+        FROM webhooks_app_outboxentry
+        WHERE dispatched_at IS NULL
+            AND num_nulls(dispatched_at, set_aside_at) = 2
+            AND transaction_id >= %(next_transaction)s
+        ORDER BY transaction_id
+        LIMIT %(limit)s::bigint
+    )
+    UNION ALL
+    (
+        SELECT id
+        FROM webhooks_app_outboxentry
+        WHERE dispatched_at IS NULL
+            AND num_nulls(dispatched_at, set_aside_at) = 2
+            AND transaction_id IN %(open_transactions)s
+        ORDER BY transaction_id
+        LIMIT %(limit)s::bigint
+    )
+    UNION ALL
+    SELECT id
+    FROM webhooks_app_outboxentry
+    WHERE id IN %(entry_ids)s
+        AND num_nulls(dispatched_at, set_aside_at) = 2
+"""
+_FIRST_KNOWN_ID: Final = f"LEAST(%(backlog_id)s::bigint, (SELECT min(id) FROM ({_KNOWN_IDS}) AS known))"
+
+# In both statements, the outer join returns the server's columns even if no entry is pending.
+_READ_KNOWN_ENTRIES: Final = f"""
+    SELECT server.*, entry.*
+    FROM (SELECT {_SERVER}, {_QUARANTINED_IDS} AS quarantined_ids OFFSET 0) AS server
+    LEFT JOIN (
+        SELECT {{columns}}
+        FROM webhooks_app_outboxentry
+        WHERE id = ANY(ARRAY({_KNOWN_IDS}))
+        ORDER BY tenant_id, id
+        LIMIT {{limit}}
+    ) AS entry ON TRUE
+"""
+_READ_BACKLOG_ENTRIES: Final = f"""
+    SELECT server.*, entry.*
+    FROM (SELECT {_SERVER}, {_QUARANTINED_IDS} AS quarantined_ids OFFSET 0) AS server
+    LEFT JOIN (
+        SELECT {{columns}}
+        FROM webhooks_app_outboxentry
+        WHERE dispatched_at IS NULL
+            AND set_aside_at IS NULL
+            AND id >= {_FIRST_KNOWN_ID}
+        ORDER BY tenant_id, id
+        LIMIT {{limit}}
+    ) AS entry ON TRUE
+"""
+
+_FIND_BACKLOG_START: Final = f"""
+    SELECT
+        {_SERVER},
+        {_QUARANTINED_IDS} AS quarantined_ids,
+        {_FIRST_KNOWN_ID} AS first_id
+"""
+
 # OFFSET keeps the subquery separate, so that the clock is read before and after it.
-_COMPLETE_READ: Final = f"""SELECT found.*, clock_timestamp() FROM
-(SELECT clock_timestamp(), {_SERVER}, {{outbox}}, {{poll_time}} OFFSET 0) AS found"""
+_COMPLETE_READ: Final = f"""
+    SELECT found.*, clock_timestamp() AS finished_at
+    FROM (
+        SELECT
+            clock_timestamp() AS started_at,
+            {_SERVER},
+            {{outbox_columns}},
+            {{first_poll_time}} AS first_poll_time
+        OFFSET 0
+    ) AS found
+"""
+# Without the index, which a migration may still be building, a bookmark would read the whole outbox.
+# `starts` reads one entry per tenant, so a backlog does not make it slow.
+_OUTBOX_COLUMNS: Final = f"""
+    (
+        SELECT indisvalid
+        FROM pg_index
+        WHERE indexrelid = to_regclass('webhooks_outbox_by_transaction')
+    ) AS can_use_bookmark,
+    {_QUARANTINED_IDS} AS quarantined_ids,
+    (
+        WITH RECURSIVE starts AS (
+            (
+                SELECT tenant_id, id
+                FROM webhooks_app_outboxentry
+                WHERE dispatched_at IS NULL
+                    AND set_aside_at IS NULL
+                    AND tenant_id >= ''
+                ORDER BY tenant_id, id
+                LIMIT 1
+            )
+            UNION ALL
+            SELECT found.*
+            FROM starts, LATERAL (
+                SELECT tenant_id, id
+                FROM webhooks_app_outboxentry
+                WHERE dispatched_at IS NULL
+                    AND set_aside_at IS NULL
+                    AND tenant_id > starts.tenant_id
+                ORDER BY tenant_id, id
+                LIMIT 1
+            ) AS found
+        )
+        SELECT min(id)
+        FROM (
+            SELECT * FROM starts
+            UNION ALL
+            (
+                SELECT tenant_id, id
+                FROM webhooks_app_outboxentry
+                WHERE dispatched_at IS NULL
+                    AND set_aside_at IS NULL
+                    AND tenant_id IS NULL
+                ORDER BY tenant_id, id
+                LIMIT 1
+            )
+        ) AS all_starts
+    ) AS first_pending_id
+"""
+_NO_OUTBOX_COLUMNS: Final = "TRUE AS can_use_bookmark, NULL AS quarantined_ids, NULL AS first_pending_id"
+_FIRST_POLL_TIME: Final = "(SELECT min(next_at) FROM webhooks_app_endpointstate)"
+
+
+class _CompleteReadRow(NamedTuple):
+    """The result of `_COMPLETE_READ`."""
+
+    started_at: datetime
+    history: str
+    snapshot: str
+    can_use_bookmark: bool | None
+    quarantined_ids: list[int] | None
+    first_pending_id: int | None
+    first_poll_time: datetime | None
+    finished_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,29 +249,21 @@ class Bookmarks:
 
     def get(self, alias: str) -> Bookmark | None:
         """Return the database's bookmark, if it was made on the current connection."""
-        bookmark = self._by_alias.get(alias)
-        if bookmark is not None and bookmark.session is not connections[alias].connection:
-            self._discard(alias)
-            return None
-        return bookmark
+        self._discard_if_reconnected(alias)
+        return self._by_alias.get(alias)
 
     def renew(self, alias: str) -> None:
         """Make a complete read if one is due, and keep a bookmark if the read was slow."""
         connection = connections[alias]
-        self.get(alias)  # A new connection makes a read due.
+        self._discard_if_reconnected(alias)
         is_due = alias not in self._quick_aliases and time.monotonic() >= self._next_read_at.get(alias, 0)
         is_supported = get_dialect(connection).keeps_dead_rows and alias not in self._unsupported_aliases
         if not (is_due and is_supported):
             return
-        settings = current()
-        outbox_sql = f"{_HAS_INDEX}, {_QUARANTINED_IDS}, {_FIRST_PENDING_ID}"
-        query = _COMPLETE_READ.format(
-            outbox=outbox_sql if alias in settings.OUTBOX_DATABASES else "TRUE, NULL, NULL",
-            poll_time=_FIRST_POLL_TIME if alias == settings.DATABASE else "NULL",
-        )
+        query = _build_complete_read(alias)
         started_at = time.monotonic()
         try:
-            [row] = fetch_rows(alias, query)
+            [columns] = fetch_rows(alias, query)
         except DatabaseError as error:
             if not is_rejection(error):
                 raise
@@ -150,34 +274,23 @@ class Bookmarks:
         finally:  # If the read exceeds the project's statement timeout, the next polls must do without it.
             pause_seconds = max(MIN_READ_INTERVAL_SECONDS, get_check_pause(time.monotonic() - started_at))
             self._next_read_at[alias] = time.monotonic() + pause_seconds
-        read_at, history, snapshot, has_index, quarantined_ids, first_id, poll_time, done_at = row
+        row = _CompleteReadRow._make(columns)
         self._by_alias.pop(alias, None)
-        if (done_at - read_at).total_seconds() < SLOW_READ_SECONDS:
+        if (row.finished_at - row.started_at).total_seconds() < SLOW_READ_SECONDS:
             self._quick_aliases.add(alias)
-        elif has_index:
-            now = transactions.parse_db_time(read_at)
-            self._by_alias[alias] = Bookmark(
-                connection.connection,
-                history,
-                *_parse_snapshot(snapshot),
-                entry_ids=quarantined_ids or [],
-                backlog_id=first_id,
-                poll_times_since=min(poll_time or now, now) - POLL_TIME_MARGIN,
-            )
+        elif row.can_use_bookmark:
+            self._by_alias[alias] = _build_bookmark(row, session=connection.connection)
 
     def read_pending(self, tx: Tx, columns: str, limit: int) -> list[Any] | None:
         """Return at most `limit` pending entries, or None without a bookmark. `columns` starts with `id`."""
         if (bookmark := self.get(tx.alias)) is None:
             return None
         if bookmark.backlog_id is None:
-            condition = f"id = ANY(ARRAY({_KNOWN_IDS}))"
+            query = bookmark.bind(tx, _READ_KNOWN_ENTRIES.format(columns=columns, limit=limit), limit)
         else:
-            condition = f"dispatched_at IS NULL AND set_aside_at IS NULL AND id >= {_FIRST_KNOWN_ID}"
-        query = f"""SELECT server.*, entry.* FROM (SELECT {_SERVER}, {_QUARANTINED_IDS} OFFSET 0) AS server
-        LEFT JOIN (SELECT {columns} FROM webhooks_app_outboxentry WHERE {condition}
-        ORDER BY tenant_id, id LIMIT {limit}) AS entry ON TRUE"""
-        # During a backlog, a limit could hide the lowest of the known IDs.
-        rows = list(tx.query(*bookmark.bind(tx, query, limit if bookmark.backlog_id is None else None)))
+            # During a backlog, a limit on the known IDs could hide the lowest of them.
+            query = bookmark.bind(tx, _READ_BACKLOG_ENTRIES.format(columns=columns, limit=limit))
+        rows = list(tx.query(*query))
         history, snapshot, quarantined_ids, *_ = rows[0]
         entries = [(entry_id, *others) for _, _, _, entry_id, *others in rows if entry_id is not None]
         if (moved := self._move(tx.alias, bookmark, history, snapshot)) is None:
@@ -191,11 +304,12 @@ class Bookmarks:
         """Return a condition for all pending entries, with which the index by tenant skips dead ones."""
         if (bookmark := self.get(tx.alias)) is None:
             return Fragment("")
-        query = f"SELECT {_SERVER}, {_QUARANTINED_IDS}, {_FIRST_KNOWN_ID}"
-        [(history, snapshot, quarantined_ids, first_id)] = tx.query(*bookmark.bind(tx, query))
+        query = bookmark.bind(tx, _FIND_BACKLOG_START)
+        [(history, snapshot, quarantined_ids, first_id)] = tx.query(*query)
         if (moved := self._move(tx.alias, bookmark, history, snapshot)) is None:
             return Fragment("")
-        self._by_alias[tx.alias] = moved = replace(moved, entry_ids=quarantined_ids, backlog_id=first_id)
+        moved = replace(moved, entry_ids=quarantined_ids, backlog_id=first_id)
+        self._by_alias[tx.alias] = moved
         return moved.bind(tx, f"AND id >= {_FIRST_KNOWN_ID}")
 
     def _move(self, alias: str, bookmark: Bookmark, history: str, snapshot: str) -> Bookmark | None:
@@ -206,9 +320,39 @@ class Bookmarks:
             return None
         return replace(bookmark, next_transaction=next_transaction, open_transactions=open_transactions)
 
+    def _discard_if_reconnected(self, alias: str) -> None:
+        """Discard a bookmark that was made on another connection, and therefore perhaps on another server."""
+        bookmark = self._by_alias.get(alias)
+        if bookmark is not None and bookmark.session is not connections[alias].connection:
+            self._discard(alias)
+
     def _discard(self, alias: str) -> None:
+        """Forget the database's bookmark, and end the pause before its next complete read."""
         self._by_alias.pop(alias, None)
         self._next_read_at.pop(alias, None)
+
+
+def _build_complete_read(alias: str) -> str:
+    """Return the complete read for a database, which may hold an outbox, the deliveries or both."""
+    settings = current()
+    return _COMPLETE_READ.format(
+        outbox_columns=_OUTBOX_COLUMNS if alias in settings.OUTBOX_DATABASES else _NO_OUTBOX_COLUMNS,
+        first_poll_time=_FIRST_POLL_TIME if alias == settings.DATABASE else "NULL",
+    )
+
+
+def _build_bookmark(row: _CompleteReadRow, *, session: object) -> Bookmark:
+    now = transactions.parse_db_time(row.started_at)
+    next_transaction, open_transactions = _parse_snapshot(row.snapshot)
+    return Bookmark(
+        session=session,
+        history=row.history,
+        next_transaction=next_transaction,
+        open_transactions=open_transactions,
+        entry_ids=row.quarantined_ids or [],
+        backlog_id=row.first_pending_id,
+        poll_times_since=min(row.first_poll_time or now, now) - POLL_TIME_MARGIN,
+    )
 
 
 def _parse_snapshot(snapshot: str) -> tuple[int, list[int]]:

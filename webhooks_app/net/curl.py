@@ -183,6 +183,8 @@ class Loop:
         ]
         transfer.header_lines += _SUPPRESSED_HEADERS
         if self._get_host(transfer).has_free_connection:
+            # If libcurl needs a new connection after all, `Transfer.open_socket()` denies it, and the request
+            # starts again with a lookup.
             self._send(transfer)
         else:
             self._resolve_host(transfer)

@@ -2,7 +2,8 @@
 
 Addresses are validated for each new connection, and only a validated address is used. The check that runs
 when an endpoint is registered only gives the user early feedback, because DNS records can change afterward.
-`resolver` makes the DNS queries.
+A connection is reused without another check, for up to `NetOptions.conn_max_age`. No transport follows
+redirects. `resolver` makes the DNS queries.
 
 The rule numbers, such as R12, are listed in docs/reference/settings.md. A target's `seeds` are the hosts that
 its URL lists. Only a broker URL can list more than one host.

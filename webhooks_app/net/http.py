@@ -1,7 +1,7 @@
 """The `requests` transport, which sends each request over a guarded connection.
 
-A guarded connection connects only to validated addresses. It also enforces the attempt's time and byte
-limits, which a `Budget` holds.
+`connections.GuardedConnection` resolves the host name, and connects only to validated addresses. It also
+enforces the attempt's time and byte limits, which a `Budget` holds.
 """
 
 from functools import lru_cache

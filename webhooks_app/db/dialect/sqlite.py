@@ -6,7 +6,11 @@ from .base import Dialect, Fragment, Row, list_placeholders
 
 
 class SQLite(Dialect):
-    """The SQLite dialect. It needs no row locks, because BEGIN IMMEDIATE allows one writer at a time."""
+    """The SQLite dialect. It needs no row locks, because SQLite allows one writer at a time.
+
+    Competing transactions wait if the project uses BEGIN IMMEDIATE, as check W002 advises. Otherwise, one of
+    them can fail.
+    """
 
     now_sql = "NULL"
     row_lock_sql = ""

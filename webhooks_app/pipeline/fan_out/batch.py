@@ -132,8 +132,9 @@ class FanOutResult:
 def fan_out_batch(alias: str, outbox_alias: str, claim: ClaimFunction | None = None) -> FanOutResult:
     """Fan out the next batch of one outbox database into the delivery database `alias`.
 
-    If the batch fails, its entries are retried individually. An entry is quarantined after three failures. If
-    `claim` is passed, the deliveries of a small batch are claimed in the same transaction.
+    If the batch fails, its entries are retried individually. An entry is quarantined after three failures
+    that it caused itself, so outages and crashes do not count. If `claim` is passed, the deliveries of a
+    small batch are claimed in the same transaction.
     """
     try:
         batch = _run_batch(
@@ -290,7 +291,11 @@ def _run_batch(
 
 
 def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns: int) -> None:
-    """Update the outbox and queue the `on_event` calls after a batch has committed."""
+    """Update the outbox and queue the `on_event` calls after a batch has committed.
+
+    A crash at this point loses those calls, but no delivery. The entries of a separate outbox are then read
+    again, and their events are recognized.
+    """
     if batch.dispatched and batch.now and alias != outbox_alias:
         now, ids = batch.now, batch.dispatched
         run_transaction(

@@ -3,6 +3,10 @@
 The transaction locks the state rows, reads the endpoints, selects candidates, claims them by ID and sets the
 next poll times.
 
+Two workers cannot claim the same delivery. During the transaction, the lock on its endpoint's state row keeps
+the other one out; see `scheduling.states`. Afterward, `candidates` skips the delivery until the lease ends.
+If the worker dies, its endpoint is polled at that time. SQLite has one writer instead of row locks.
+
 Do not merge these statements. The statement that reads the endpoints must start after the locks are acquired,
 so that it sees everything that was committed during the wait. Otherwise, limits could be exceeded. The lock
 and the read can still share a round trip, because each statement of a batch has its own snapshot.
@@ -61,7 +65,8 @@ from .choice import Choice, choose_groups, get_read_limits
 
 # A lease lasts this much longer than the longest request timeout of its endpoints.
 LEASE_MARGIN = timedelta(seconds=15)
-# A delivery is not sent after this many consecutive leases expired, because it may crash its workers.
+# After this many consecutive leases expired, a delivery may be crashing its workers. Its next attempt is then
+# recorded as `worker_lost` without a request, and it is retried like any other failure.
 MAX_EXPIRED_LEASES = 3
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 
@@ -283,6 +288,8 @@ def claim_deliveries(
             return claim_due(request_due_states(tx, since, now, max_endpoints), capacity)
         return claim_due(request_states(tx, endpoint_ids), capacity, poll_all=True)
 
+    # If a database crash loses the claim, the deliveries are only sent again. `skip_locked` limits the wait
+    # for the rows in `wait_for`: they are skipped after a short lock timeout.
     return run_transaction(alias, work, durable=False, skip_locked=bool(wait_for), batched=True)
 
 

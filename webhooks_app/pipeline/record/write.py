@@ -1,7 +1,7 @@
 """Pipeline step 4: record the results in one short transaction.
 
-A result is recorded only if its delivery still has the lease's token. A different token means that the lease
-expired and another worker claimed the delivery.
+A result is recorded only if its delivery still has the lease's token, even if the lease has expired. If the
+delivery has been claimed again, canceled, replayed or erased, the result is dropped.
 
 The lock order is: state rows by endpoint ID, then deliveries, then storage quotas, then attempts.
 """

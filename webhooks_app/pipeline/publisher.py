@@ -16,6 +16,8 @@ from django.db import connections, transaction
 from ..conf import current
 from ..runtime.process import PerProcess
 from .celery_queue import (
+    AMQP_TIMEOUT_SECONDS,
+    MESSAGE_TTL_SECONDS,
     MIN_TASKS_PER_CHILD,
     CeleryQueue,
     get_max_tasks_per_child,
@@ -31,8 +33,11 @@ from .wake_ups import (
     ALERT,
     DELIVER,
     FAN_OUT,
+    LOAD_FORK_WAIT_SECONDS,
     MIN_INTERVAL_SECONDS,
     PRUNE,
+    PUBLISH_FORK_WAIT_SECONDS,
+    RETRY_SECONDS,
     RUN_JOBS,
     TICK,
     PublisherThread,
@@ -42,11 +47,16 @@ from .wake_ups import (
 # The rest of the app reaches the queues only through this module.
 __all__ = [
     "ALERT",
+    "AMQP_TIMEOUT_SECONDS",
     "DELIVER",
     "FAN_OUT",
+    "LOAD_FORK_WAIT_SECONDS",
+    "MESSAGE_TTL_SECONDS",
     "MIN_INTERVAL_SECONDS",
     "MIN_TASKS_PER_CHILD",
     "PRUNE",
+    "PUBLISH_FORK_WAIT_SECONDS",
+    "RETRY_SECONDS",
     "RUN_JOBS",
     "TICK",
     "CeleryQueue",

@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 from django.db import OperationalError, connection
+from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
@@ -108,6 +109,22 @@ def test_count_includes_what_the_page_of_the_endpoint_has_counted(monkeypatch, t
 
     assert job.total == account.recoverable == 8
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
+
+
+def test_count_examines_all_downtimes_together(busy_endpoint):
+    """Their events overlap, so a query for each would read the same rows again until the count times out."""
+    query_counts = []
+    for hours in (4, 3, 2):
+        until = timezone.now() - timedelta(hours=hours)
+        Downtime.objects.create(
+            endpoint=busy_endpoint, since=until - timedelta(minutes=10), until=until, last_event_id=0
+        )
+        with CaptureQueriesContext(connection) as queries:
+            job = recovery.recover(OPERATOR, busy_endpoint, since=yesterday())
+        job.delete()
+        query_counts.append(sum("COUNT(" in query["sql"] for query in queries))
+
+    assert query_counts[0] == query_counts[-1] > 0
 
 
 def test_primary_preset_omits_dismissed_events(monkeypatch):

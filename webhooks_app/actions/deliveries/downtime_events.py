@@ -14,6 +14,9 @@ MAX_SCANNED_EVENTS: Final = 50_000
 MAX_PERIODS: Final = 20
 # The events are indexed by `occurred_at`, so one that occurred this long before the period is not found.
 MAX_EVENT_AGE: Final = timedelta(days=1)
+# `fanned_out_at` records the start of a fan-out. A fan-out that started shortly before the endpoint was
+# disabled may still have skipped the endpoint, so a search looks back by this much extra time.
+MAX_FAN_OUT_DURATION: Final = timedelta(minutes=1)
 
 
 def select_newest_first(

@@ -1,6 +1,6 @@
 """Count the events that a recovery would queue, at a cost that does not grow with the endpoint's traffic."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from ...db.transactions import StatementTimeout, statement_timeout
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET
 from .cancel import select_queued
-from .downtime_events import MAX_PERIODS, MAX_SCANNED_EVENTS, select_newest_first
+from .downtime_events import MAX_FAN_OUT_DURATION, MAX_PERIODS, MAX_SCANNED_EVENTS, select_newest_first
 from .eligible import EligibleEvents, has_payload
 from .missed import RECOVERABLE_STATES, TimeRange, filter_missed
 
@@ -68,9 +68,8 @@ def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, ranges: Sequence
     older = missed.filter(~is_newest, pk__in=failed.values("event_id")[:MAX_EXAMINED_EVENTS])
     parts.append(_count_each(eligible.exclude_filtered(older), event_filters))
     has_delivery = Exists(Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk")))
-    for is_in_downtime in _build_downtime_filters(eligible, endpoint, longest):
-        unqueued = missed.filter(~is_newest, is_in_downtime, ~has_delivery)
-        parts.append(_count_each(eligible.exclude_filtered(unqueued), event_filters))
+    unqueued = missed.filter(~is_newest, ~has_delivery) & _select_in_downtimes(eligible, endpoint, longest)
+    parts.append(_count_each(eligible.exclude_filtered(unqueued), event_filters))
     totals = []
     for time_range, counts in zip(ranges, zip(*parts, strict=True), strict=True):
         is_cut_short = time_range == longest or _build_newest_filter(eligible, endpoint, time_range)
@@ -82,29 +81,35 @@ def _build_newest_filter(eligible: EligibleEvents, endpoint: Endpoint, time_rang
     """Return a filter for the events that a count examines. It is empty if that is all of the range."""
     events = eligible.select_in_scope()
     if endpoint.scope == "platform":
-        column = "pk"
         keys = find_key_range(events.db, Event, time_range.since, time_range.until)
         events = events.filter(keys.build_filter())
-    else:
-        column = "occurred_at"
     events = events.filter(time_range.build_range_filter("occurred_at"))
+    return _build_limit_filter(events, endpoint, MAX_EXAMINED_EVENTS)
+
+
+def _build_limit_filter(events: QuerySet[Event], endpoint: Endpoint, limit: int) -> Q:
+    """Return a filter for the index range of the newest `limit` events. It is empty if there are no more."""
+    column = "pk" if endpoint.scope == "platform" else "occurred_at"
     values = events.order_by(f"-{column}").values_list(column, flat=True)
-    first_omitted = values[MAX_EXAMINED_EVENTS : MAX_EXAMINED_EVENTS + 1].first()
+    first_omitted = values[limit : limit + 1].first()
     return Q() if first_omitted is None else Q(**{f"{column}__gt": first_omitted})
 
 
-def _build_downtime_filters(
+def _select_in_downtimes(
     eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange
-) -> Iterator[Q]:
-    """Yield disjoint filters for the events that the endpoint's page examines, one for each past downtime."""
+) -> QuerySet[Event]:
+    """Return the events of past downtimes. One query reads their index ranges, because those overlap."""
     periods = Downtime.objects.using(conf.current().DATABASE).filter(
         endpoint=endpoint.pk, until__gte=time_range.since - MAX_FUTURE_OFFSET
     )
-    follows_previous = Q()
-    for period in reversed(periods.order_by("-until")[:MAX_PERIODS]):
-        scanned = select_newest_first(eligible, endpoint, period).values("pk")[:MAX_SCANNED_EVENTS]
-        yield follows_previous & Q(pk__in=scanned, fanned_out_at__lte=period.until)
-        follows_previous = Q(fanned_out_at__gt=period.until)
+    events = eligible.select_in_scope().none()
+    for period in periods.order_by("-until")[:MAX_PERIODS]:
+        candidates = select_newest_first(eligible, endpoint, period)
+        events |= candidates.filter(
+            _build_limit_filter(candidates, endpoint, MAX_SCANNED_EVENTS),
+            fanned_out_at__range=(period.since - MAX_FAN_OUT_DURATION, period.until),
+        )
+    return events
 
 
 def _count_each(rows: QuerySet[Any], filters: Sequence[Q]) -> list[int]:

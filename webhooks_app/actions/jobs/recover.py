@@ -8,7 +8,7 @@ In this module, `error_field` is the request field for which an error is reporte
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
@@ -26,6 +26,7 @@ from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import charge, limit_query_time
 from ..access.visible import get_endpoint, not_found, require_event_type_permissions, visible_endpoints
+from ..deliveries.downtime_events import MAX_FAN_OUT_DURATION
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
 from ..deliveries.missed import (
     RECOVERABLE_STATES,
@@ -48,9 +49,6 @@ from .rows import save_params
 
 # The final state of deliveries that become due while their endpoint is disabled.
 CATCH_UP_STATES = (DEAD_LETTERED,)
-# `fanned_out_at` records the start of a fan-out. A fan-out that started shortly before the endpoint was
-# disabled may still have skipped the endpoint, so a catch-up looks back by this much extra time.
-MAX_FAN_OUT_DURATION = timedelta(minutes=1)
 # A job has this parameter if its total is a lower bound. The value is the scope that pays for the rest.
 UNCOUNTED = "uncounted"
 

@@ -30,6 +30,7 @@ from ...pipeline.deliveries.requeue import QueueItem
 from ...tenancy import load_retention
 from ..access.actor import Actor
 from ..access.audit import locked_endpoint
+from ..deliveries.downtime_events import MAX_FAN_OUT_DURATION
 from ..deliveries.eligible import EligibleEvents, has_payload
 from ..deliveries.missed import RECOVERABLE_STATES, TimeRange, filter_missed, get_delivery_pk
 from ..deliveries.missed_counts import MIN_RETRY_DELAY
@@ -42,7 +43,7 @@ from . import job as jobs
 from .installation import check_period, require_all_customers
 from .job import BatchResult, JobBatch
 from .queue_batch import lock_orderings, queue_batch
-from .recover import MAX_FAN_OUT_DURATION, find_missed_batch
+from .recover import find_missed_batch
 from .rows import save_params
 
 FAILING: Final = EndpointState.DisabledReason.FAILING.value

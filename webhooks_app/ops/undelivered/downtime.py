@@ -12,13 +12,13 @@ from django.db.models import Count, Exists, Min, OuterRef, Q, QuerySet
 
 from ...actions.deliveries.downtime_events import (
     MAX_EVENT_AGE,
+    MAX_FAN_OUT_DURATION,
     MAX_PERIODS,
     MAX_SCANNED_EVENTS,
     select_newest_first,
 )
 from ...actions.deliveries.eligible import EligibleEvents, has_payload
 from ...actions.deliveries.filtering import PayloadsUnavailable
-from ...actions.jobs.recover import MAX_FAN_OUT_DURATION
 from ...db import transactions
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET

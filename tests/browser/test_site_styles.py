@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.customer import HOME, Customer, catalog
-from tests.browser.inspector import PICTURES, WIDTHS
+from tests.browser.inspector import PICTURES, ROOT, WIDTHS
 from tests.browser.scene import BROKEN
 from tests.browser.site_styles import CELLS, DARK_THEME, SITES, Site, set_mode, use_site
 from tests.portal.layouts import GUIDE
@@ -225,3 +225,52 @@ def test_long_list_of_choices_leaves_room_for_the_name_of_its_field(page, open_s
     name = page.locator("th code", has_text="category").bounding_box()
     values = page.locator("td.wh-far", has_text="formula").bounding_box()
     assert name["x"] + name["width"] <= values["x"]
+
+
+def test_existing_rule_for_the_root_reads_the_default_colors(page, open_site):
+    open_site(Site(rules="html { color-scheme: dark; background: var(--wh-bg); --wh-accent: var(--wh-fg) }"))
+    expect(page.locator("html")).to_have_css("background-color", "rgb(19, 20, 23)")
+    expect(page.get_by_role("button", name="Add endpoint")).to_have_css("background-color", LIGHT_TEXT)
+
+
+def test_existing_sidebar_keeps_its_width(page, open_site):
+    rules = """
+        body { display: flex; margin: 0 }
+        body > header { box-sizing: border-box; width: 280px }
+        main { flex-grow: 1 }
+        footer { display: none }
+    """
+    open_site(Site(rules=rules))
+    for width in (768, 1024, 1280):
+        page.set_viewport_size({"width": width, "height": 900})
+        assert page.get_by_role("banner").bounding_box()["width"] == 280
+
+
+def test_existing_copy_of_the_base_template_keeps_a_dark_page(page, open_site, tmp_path):
+    name = "templates/webhooks_app/portal/base.html"
+    lines = (ROOT / "webhooks_app" / name).read_text().splitlines(keepends=True)
+    copy = tmp_path / name
+    copy.parent.mkdir(parents=True)
+    copy.write_text("".join(line for line in lines if "color_scheme.js" not in line))
+    open_site(Site(dark_switch=DARK_THEME), "dark-switch")
+    expect(page.get_by_role("heading", level=1)).to_have_css("color", LIGHT_TEXT)
+    expect(page.locator("html")).to_have_css("color-scheme", "dark")
+
+
+def test_existing_rules_for_the_portals_classes_apply(page, open_site):
+    rules = [
+        ("add/", ".wh-main", "height", "44px"),
+        ("add/", ".wh-chips a", "margin-right", "12px"),
+        ("add/", ".wh [type=checkbox]", "appearance", "none"),
+        ("deliveries/", ".wh summary", "list-style-type", "none"),
+        ("deliveries/", ".wh select", "appearance", "none"),
+        ("deliveries/", ".wh .wh-input", "height", "44px"),
+    ]
+    open_site(Site(rules="".join(f"{selector} {{ {name}: {value} }}" for _, selector, name, value in rules)))
+    ignored = []
+    for path, selector, name, value in rules:
+        page.goto(HOME + path)
+        element = page.locator(selector).first
+        if element.evaluate("(element, name) => getComputedStyle(element)[name]", name) != value:
+            ignored.append(selector)
+    assert not ignored

@@ -2,6 +2,7 @@
 
 import itertools
 import threading
+import time
 from contextlib import closing
 
 import pytest
@@ -42,7 +43,7 @@ def send_burst(server, authority, monkeypatch):
         return sum(result.ok for result in results)
 
     with closing(curl.Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
-        assert send(1) == 1
+        assert send(1, total_timeout=300) == 1  # For this timeout, even a busy machine responds quickly.
         server.connections = 0
         server.requests.clear()
         yield send
@@ -50,6 +51,23 @@ def send_burst(server, authority, monkeypatch):
 
 def test_burst_needs_one_connection(server, send_burst):
     assert (send_burst(), len(server.requests), server.connections) == (BURST, BURST, 1)
+
+
+@pytest.mark.parametrize(("seconds", "status"), [(0.3, "200"), (0, "503")])
+def test_burst_can_reach_each_server_of_a_slow_host(server, send_burst, seconds, status):
+    """A TCP load balancer chooses a server for each connection. A quick rejection does not prove speed."""
+    respond_quickly = server.behaviour
+
+    def respond(h2, stream_id, request):
+        time.sleep(seconds)
+        h2.send_headers(stream_id, [(":status", status)], end_stream=True)
+
+    server.behaviour = speaks_http2(respond)
+    send_burst(1, total_timeout=15)
+    server.behaviour = respond_quickly
+    server.connections = 0
+    assert (send_burst(4, total_timeout=300), server.connections) == (4, 4)
+    assert (send_burst(4), server.connections) == (4, 5)
 
 
 def test_request_with_a_short_timeout_does_not_wait(server, send_burst):

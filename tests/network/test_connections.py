@@ -9,6 +9,7 @@ from tests.e2e.listening import LISTENERS, wait_for_listener
 from tests.e2e.settings import ALIAS
 from tests.support.plugins.servers import requires
 from webhooks_app import emit_many
+from webhooks_app.models import Endpoint
 
 from .site import WORKER_KINDS
 from .switch import Loss, PortLimit
@@ -42,6 +43,9 @@ def start_and_send_one_event(site, kind="run", transport="curl"):
 def test_burst_to_a_known_http2_host_shares_connections(site):
     site.start_nginx(directives="keepalive_timeout 1s;")
     tenants = add_tenants(site, 200)
+    # The first response is quick if it takes less than 0.6 seconds, not counting this longer round trip.
+    Endpoint.objects.filter(tenant_id="t0").update(policy_overrides={"total_timeout": 60.0})
+    site.switch.round_trip_seconds = 0.7
     closings = []
     site.switch.add_rule(lambda packet: note_closing(site, packet, closings))
     event_ids = start_and_send_one_event(site)

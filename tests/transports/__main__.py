@@ -22,6 +22,7 @@ def main(names):
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
     # The silent cells have a short timeout only to save time. They stand for requests with the default one.
     transfer.MIN_SHARING_TIMEOUT_SECONDS = 0
+    transfer.MAX_STREAMS = 1
     cells = list(map(Cell.parse, names))
     with TemporaryDirectory() as folder, Receivers(Path(folder)) as receivers:
         for cell in cells:

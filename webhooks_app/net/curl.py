@@ -101,9 +101,10 @@ class Loop:
         # The hosts and ports whose HTTP/2 responses libcurl rejects, oldest first. They are sent HTTP/1.1,
         # so that their headers can be read. Unlike a `HostState`, an entry outlasts the host's connections.
         self._http1_hosts: dict[tuple[str, int], None] = {}
-        # Likewise, those whose last response used HTTP/2. Only their requests share a handshake. For another
-        # host, libcurl would make one handshake at a time.
-        self._http2_hosts: dict[tuple[str, int], None] = {}
+        # Likewise, the quick ones whose last response used HTTP/2. Only their requests share a handshake. For
+        # an HTTP/1.1 host, libcurl would make one handshake at a time. A slow host may need all of its
+        # servers, and a TCP load balancer gives each connection to only one.
+        self._sharing_hosts: dict[tuple[str, int], None] = {}
         self._socket_origins: dict[int, SocketOrigin] = {}
         self._local_ports: dict[int, int] = {}  # By socket. `_find_socket()` adds the entries.
         # The number of events on each socket during its current request.
@@ -335,7 +336,7 @@ class Loop:
     def _send(self, transfer: Transfer) -> None:
         """Pass a request to libcurl, which reuses a connection or connects to the validated addresses."""
         host = self._get_host(transfer)
-        transfer.may_share_handshake &= (transfer.target.host, transfer.target.port) in self._http2_hosts
+        transfer.may_share_handshake &= (transfer.target.host, transfer.target.port) in self._sharing_hosts
         transfer.may_share_handshake &= host.body_bytes + len(transfer.request.body) <= MAX_SHARED_BODY_BYTES
         try:
             transfer.configure_handle()
@@ -355,7 +356,7 @@ class Loop:
         """Restart the requests that still wait for another request's connection."""
         for transfer in self._handshake_waits.pop_due(now):
             if transfer.is_added and transfer.may_share_handshake and not transfer.was_sent:
-                self._http2_hosts.pop((transfer.target.host, transfer.target.port), None)
+                self._sharing_hosts.pop((transfer.target.host, transfer.target.port), None)
                 transfer.may_share_handshake = False
                 transfer.needs_connection = True
                 self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
@@ -501,9 +502,10 @@ class Loop:
         if transfer.status:
             # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
             host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
-            self._http2_hosts.pop(origin, None)
-            if host.is_multiplexed:
-                _remember_host(self._http2_hosts, origin)
+            self._sharing_hosts.pop(origin, None)
+            if host.is_multiplexed and (host.is_quick or transfer.has_succeeded_quickly()):
+                host.is_quick = True
+                _remember_host(self._sharing_hosts, origin)
         if transfer.is_downgraded and transfer.status:
             host.needs_http1 = True
         if not host.is_multiplexed:
@@ -531,6 +533,8 @@ class Loop:
         if fd != pycurl.SOCKET_BAD:
             self._untrack_socket(fd)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
+            if not host.connections:
+                host.is_quick = False
             host.connections += 1
             transfer.may_share_handshake = False
             self._socket_origins[fd] = transfer, transfer.serial, host

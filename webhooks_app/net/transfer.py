@@ -46,6 +46,8 @@ _GENERATIONS: Final = 256
 # If the server then declines a request, sharing a handshake has wasted a few round trips. A request with a
 # shorter timeout cannot spare them.
 MIN_SHARING_TIMEOUT_SECONDS: Final = 10.0
+# libcurl sends up to this many concurrent requests on one HTTP/2 connection.
+MAX_STREAMS: Final = 100
 _DISCONNECT_ERRORS: Final = frozenset(
     {
         pycurl.E_GOT_NOTHING,
@@ -71,6 +73,7 @@ class HostState:
         active_requests: The number of requests that libcurl is sending to the host.
         body_bytes: The total size of their bodies.
         is_multiplexed: Whether the last response used HTTP/2, so that one connection can carry all requests.
+        is_quick: Whether a request has succeeded quickly since the host last had no connection.
         needs_http1: The host rejected a request over HTTP/2 and then responded to it over HTTP/1.1, or has
             sent headers that HTTP/2 forbids.
         generation: A request reuses only the connections that were opened with the current value. It
@@ -84,6 +87,7 @@ class HostState:
         "connections",
         "generation",
         "is_multiplexed",
+        "is_quick",
         "key",
         "needs_http1",
         "tunnel_address",
@@ -93,6 +97,7 @@ class HostState:
         self.key = key
         self.connections, self.active_requests, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
         self.body_bytes = 0
+        self.is_quick = False
         self.needs_http1 = False
         self.generation = 0
 
@@ -264,6 +269,13 @@ class Transfer:
             self._set_certificates(request.certificates)
         setopt(pycurl.HTTPHEADER, self.header_lines)
         setopt(pycurl.POSTFIELDS, request.body)
+
+    def has_succeeded_quickly(self) -> bool:
+        """Return whether one server could handle a full connection's requests in turn within the timeout."""
+        getinfo = self.handle.getinfo
+        round_trip: float = getinfo(pycurl.CONNECT_TIME)  # This is 0 for a reused connection.
+        seconds: float = getinfo(pycurl.TOTAL_TIME) - getinfo(pycurl.PRETRANSFER_TIME) - round_trip
+        return self.status < 300 and seconds * MAX_STREAMS < self.request.total_timeout
 
     def count_unsent_bytes(self) -> int:
         """Return how much of the body is left to send, or 0 if the body is small."""

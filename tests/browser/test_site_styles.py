@@ -1,5 +1,6 @@
 """A grid of the portal's main pages in a site's layout, by the site's styles, its mode and the width."""
 
+import re
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
@@ -248,10 +249,12 @@ def test_existing_sidebar_keeps_its_width(page, open_site):
 
 def test_existing_copy_of_the_base_template_keeps_a_dark_page(page, open_site, tmp_path):
     name = "templates/webhooks_app/portal/base.html"
-    lines = (ROOT / "webhooks_app" / name).read_text().splitlines(keepends=True)
+    template = (ROOT / "webhooks_app" / name).read_text()
+    without_script, count = re.subn(r"<script[^>]*color_scheme\.js[^>]*></script>", "", template)
+    assert count == 1
     copy = tmp_path / name
     copy.parent.mkdir(parents=True)
-    copy.write_text("".join(line for line in lines if "color_scheme.js" not in line))
+    copy.write_text(without_script)
     open_site(Site(dark_switch=DARK_THEME), "dark-switch")
     expect(page.get_by_role("heading", level=1)).to_have_css("color", LIGHT_TEXT)
     expect(page.locator("html")).to_have_css("color-scheme", "dark")

@@ -6,7 +6,7 @@
    relation is in `related`. `use_loaded_relations` keeps its meaning.
 3. Every other cell has the outcome that it had in 0.6.0.
 
-0.9.0 meets them, so each cell is also compared with that release.
+0.10.0 meets them, so each cell is also compared with that release.
 
 The tests run a sample. Set GRID=full to run every cell, which takes a few minutes.
 """
@@ -108,14 +108,14 @@ def test_reported_fault(outcomes, cell):
     assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
 
 
-def test_every_cell_has_the_outcome_of_0_9(outcomes):
-    record = read_record("0.9.0")
+def test_every_cell_has_the_outcome_of_0_10(outcomes):
+    record = read_record("0.10.0")
     assert {cell: outcome for cell, outcome in outcomes.items() if outcome != record[cell]} == {}
 
 
 def test_suppression_removes_only_the_events_that_it_covers(outcomes):
     """Every fourth cell runs again with one kind of suppression."""
-    record = read_record("0.9.0")
+    record = read_record("0.10.0")
     plain_cells = random.Random(0).sample(list(outcomes), len(outcomes) // 4)
     cells = [cell._replace(suppression=kind) for cell, kind in zip(plain_cells, cycle(SUPPRESSIONS))]
     for cell, outcome in run_cells(cells).items():

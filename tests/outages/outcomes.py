@@ -25,7 +25,7 @@ class Outcome(NamedTuple):
     alerted_at: int | None
 
 
-GRID = Grid(package="tests.outages", cells=CELLS, cell_type=Cell, outcome_type=Outcome, release="0.8.0")
+GRID = Grid(package="tests.outages", cells=CELLS, cell_type=Cell, outcome_type=Outcome, release="0.10.0")
 
 if __name__ == "__main__":
     GRID.write_record(*sys.argv[1:])

@@ -29,7 +29,7 @@ GRID = Grid(
     cells=add_comparisons([*list_situations(), *KNOWN_FAULTS]),
     cell_type=Cell,
     outcome_type=Outcome,
-    release="0.8.0",
+    release="0.10.0",
 )
 
 if __name__ == "__main__":

@@ -34,7 +34,7 @@ GRID = Grid(
     cells=CELLS,
     cell_type=Cell,
     outcome_type=Outcome,
-    release="0.8.0",
+    release="0.10.0",
     default=FLAWLESS,
 )
 

@@ -15,7 +15,7 @@ from tests.compat.releases import ROOT, environment, extract_release
 from .cells import CELLS
 
 DATA = Path(__file__).with_name("data")
-VERSIONS = ("0.4.0", "0.5.0", "0.6.0", "0.9.0")
+VERSIONS = ("0.4.0", "0.5.0", "0.6.0", "0.10.0")
 
 
 class Outcome(NamedTuple):

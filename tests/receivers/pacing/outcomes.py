@@ -31,7 +31,7 @@ GRID = Grid(
     cells=list_baselines(),
     cell_type=Cell,
     outcome_type=Outcome,
-    release="0.9.0",
+    release="0.10.0",
 )
 
 if __name__ == "__main__":

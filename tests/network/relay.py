@@ -74,7 +74,9 @@ class Relay:
         is_locked = False
         while True:
             request = self._read_until(client, _QUERY_OR_SYNC)
-            statement = request[5 : 1 + int.from_bytes(request[1:5])]  # The content of the first message.
+            batch = request[5 : 1 + int.from_bytes(request[1:5])]  # The content of the first message.
+            # Later statements can vary between runs, as the statistics do with the requests' durations.
+            statement, _, _ = batch.partition(b";")
             keywords = _VALUES.sub(b"", statement)
             occurrences[keywords] += 1
             exchange = (keywords, occurrences[keywords])

@@ -234,6 +234,16 @@ def test_existing_rule_for_the_root_reads_the_default_colors(page, open_site):
     expect(page.get_by_role("button", name="Add endpoint")).to_have_css("background-color", LIGHT_TEXT)
 
 
+def test_existing_pale_accent_on_the_body_does_not_color_the_links(page, open_site):
+    open_site(Site(rules="body { --wh-accent: #fc0; --wh-on-accent: #000 }"))
+    expect(page.get_by_role("button", name="Add endpoint")).to_have_css(
+        "background-color", "rgb(255, 204, 0)"
+    )
+    field = page.get_by_label("Endpoint URL")
+    field.focus()  # The focus ring has the color of a link.
+    expect(field).to_have_css("outline-color", "rgb(58, 79, 196)")
+
+
 def test_existing_sidebar_keeps_its_width(page, open_site):
     rules = """
         body { display: flex; margin: 0 }

@@ -13,6 +13,7 @@ from . import (
     steps_0_8,
     steps_0_9,
     steps_0_10,
+    steps_0_11,
 )
 
 MODULES = {
@@ -26,6 +27,7 @@ MODULES = {
     (0, 8, 0): steps_0_8,
     (0, 9, 0): steps_0_9,
     (0, 10, 0): steps_0_10,
+    (0, 11, 0): steps_0_11,
 }
 
 

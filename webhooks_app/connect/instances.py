@@ -8,7 +8,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from django.apps import apps
-from django.db import connections
+from django.db import connections, router
 from django.db.models import Field, Manager, Model, QuerySet
 from django.db.models.expressions import RawSQL
 
@@ -20,6 +20,11 @@ class _Statement(NamedTuple):
 
     sql: str
     columns: list[Any]
+
+
+def get_database(instance: Model, arguments: dict[str, Any]) -> str:
+    """Return the database of a write or a signal. A project that sends a signal itself may omit it."""
+    return arguments.get("using") or router.db_for_write(type(instance), instance=instance)
 
 
 def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> Model | None:

@@ -1,0 +1,93 @@
+"""Detect changes to the links of many-to-many relations."""
+
+from collections.abc import Collection
+from typing import Any, Final
+
+from django.db.models import Model, Q
+from django.db.models.signals import m2m_changed
+
+from . import hooks
+from .affected import build_change, find_changes, prepare_changes, record_changes
+from .bindings import Binding, get_bindings, get_watches
+from .history import ensure_transaction
+from .instances import get_database
+from .recording import Change
+from .relations import LinkWatch
+
+# Attributes that are stored on `instance._state` to pass information from one signal to the next.
+_IS_FIXTURE: Final = "webhooks_is_fixture"
+_AFFECTED_BY_UNLINK: Final = "webhooks_affected_by_unlink"
+
+
+def mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
+    """Record whether the instance was saved by `loaddata`, which must not emit events.
+
+    `loaddata` sets many-to-many fields after the save, and the `m2m_changed` signal has no `raw` argument.
+    """
+    vars(instance._state)[_IS_FIXTURE] = raw
+
+
+def on_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:
+    hooks.run_last(m2m_changed, sender, on_m2m_changed)
+    using = get_database(instance, details)
+    state = vars(instance._state)
+    other_pks = details["pk_set"]
+    # `pk_set` is None for clear(). It is empty if the call changes no links.
+    if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
+        return
+    # Django's managers send this signal inside a transaction, but third-party managers may not.
+    with ensure_transaction(using):
+        state_key = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
+        if action in ("post_remove", "post_clear"):
+            record_changes(state.pop(state_key, ()), using)
+            return
+        linked = _find_linked(sender, instance, other_pks, using, reverse=details["reverse"], action=action)
+        if action == "post_add":
+            record_changes(linked, using)
+            return
+        prepare_changes(linked, using)
+        if action != "pre_add":
+            # The links are about to be removed. Keep the affected rows for the "post_" signal.
+            state[state_key] = linked
+
+
+def _find_linked(
+    through: type[Model], instance: Model, other_pks: Any, using: str, *, reverse: bool, action: str
+) -> list[Change]:
+    """Return a change for each connected row that the links between `instance` and `other_pks` affect.
+
+    `other_pks` holds the primary keys at the other end of the links. None selects all links of `instance`.
+    """
+    found: list[Change] = []
+    for binding, watch in get_watches(through):
+        if not isinstance(watch, LinkWatch) or (action == "pre_add" and not binding.compares_states):
+            continue
+        # Whether `instance` is at the source end of the relation, as `LinkWatch` defines it.
+        is_source = reverse == watch.reverse
+        # Several models can share a third-party through model, so the instance may belong to another field.
+        if is_source and (watch.is_django_field or isinstance(instance, watch.field.model)):
+            found += _find_source_changes(binding, watch, instance, using)
+        if watch.is_django_field and (not is_source or watch.field.remote_field.symmetrical):
+            if is_source and action == "post_add" and through._meta.auto_created:
+                _add_mirror_links(watch, instance, other_pks, using)
+            if action == "pre_add":
+                condition = Q(**{f"{watch.prefix}pk__in": other_pks})
+            else:
+                condition = watch.build_linked_filter(instance, other_pks)
+            found += find_changes(binding, watch, condition, using)
+    return found
+
+
+def _find_source_changes(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[Change]:
+    if watch.prefix:
+        return find_changes(binding, watch, Q(**{f"{watch.prefix}pk": instance.pk}), using)
+    if binding not in get_bindings(instance._meta.model):
+        return []
+    return [build_change(binding, watch, binding.get_pk(instance), instance)]
+
+
+def _add_mirror_links(watch: LinkWatch, instance: Model, other_pks: Collection[Any], using: str) -> None:
+    """Insert the reverse links of a symmetrical relation, which Django adds only after its last signal."""
+    source, target = watch.foreign_key_names
+    links = [watch.model(**{f"{source}_id": other_pk, target: instance}) for other_pk in other_pks]
+    watch.model._base_manager.using(using).bulk_create(links, ignore_conflicts=True)

@@ -57,6 +57,17 @@ class Login:
     external_id: str = ""
 
 
+class ConfigVersion(NamedTuple):
+    """Identifies one version of one endpoint.
+
+    The primary key and the revision do not, because a database that has lost commits assigns them again.
+    """
+
+    public_id: str
+    revision: int
+    updated_at: datetime | None
+
+
 @dataclass(frozen=True, slots=True)
 class EndpointConfig:
     """One revision of an endpoint with its secrets decrypted.
@@ -95,6 +106,12 @@ class EndpointConfig:
     chat: ChatTarget | None = None
     # Set if this HTTP endpoint receives arrays of events.
     batch: BatchOptions | None = None
+    updated_at: datetime | None = None
+
+    @property
+    def version(self) -> ConfigVersion:
+        """The version of the endpoint that this configuration was read from."""
+        return ConfigVersion(self.public_id, self.revision, self.updated_at)
 
     @property
     def is_http(self) -> bool:
@@ -133,6 +150,7 @@ class _EndpointRow(NamedTuple):
     id: int
     public_id: str
     revision: int
+    updated_at: datetime
     url: str
     method: str
     policy: str
@@ -246,6 +264,7 @@ def _build_config(endpoint: _AnyEndpoint, secrets: list[_SecretRow]) -> Endpoint
     return EndpointConfig(
         public_id=endpoint.public_id,
         revision=endpoint.revision,
+        updated_at=endpoint.updated_at,
         url=endpoint.url,
         method=endpoint.method,
         policy=get_endpoint_policy(endpoint),

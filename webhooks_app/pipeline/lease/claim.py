@@ -85,6 +85,7 @@ _READ_ENDPOINTS = """
         e.max_in_flight,
         e.min_in_flight,
         e.revision,
+        e.updated_at,
         e.policy,
         e.policy_overrides AS overrides,
         t.retention_days,
@@ -125,6 +126,7 @@ class _EndpointRow(NamedTuple):
     max_in_flight: int
     min_in_flight: int | None
     revision: int
+    updated_at: datetime
     policy: str
     overrides: str
     retention_days: int | None
@@ -243,6 +245,7 @@ def _build_snapshot(
         max_in_flight=row.max_in_flight,
         min_in_flight=row.min_in_flight,
         revision=row.revision,
+        updated_at=row.updated_at,
         policy=adapt_policy(policy) if is_pull else policy,
         retention_days=tenancy.retention_days,
         in_flight=sum(count for _, count in active_claims.values()),

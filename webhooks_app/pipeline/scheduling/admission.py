@@ -95,6 +95,7 @@ class EndpointSnapshot:
     ordering: str
     max_in_flight: int
     revision: int
+    updated_at: datetime
     policy: Policy
     retention_days: int
     in_flight: int

@@ -54,6 +54,7 @@ class Stage:
         monkeypatch.setattr(loop.Worker, "_run", lambda _: None)
         monkeypatch.setattr(loop, "build_senders", lambda: self)
         monkeypatch.setattr(loop, "close_broken_connections", lambda: None)
+        monkeypatch.setattr(loop, "refresh_connections", lambda: None)
         monkeypatch.setattr(loop, "run_sweep", lambda _: None)
         monkeypatch.setattr(polling, "poll_database", self._poll)
         monkeypatch.setattr(loop, "fan_out_batch", self._fan_out)

@@ -23,6 +23,10 @@ _NAMES: Final = {
 _MARKS: Final = {f"rejected:{name}": name for name in _NAMES.values()}
 # Workers retry more often than this, so an older rejection has ended.
 MAX_REJECTION_AGE: Final = timedelta(minutes=2)
+_READ_ONLY_QUERIES: Final = {
+    "postgresql": "SELECT current_setting('transaction_read_only')",
+    "mysql": "SELECT @@read_only, @@innodb_read_only",
+}
 
 
 def get_rejection(error: Exception) -> str | None:
@@ -46,12 +50,12 @@ def remember_rejection(alias: str, error: Exception) -> None:
 
 
 def is_read_only(alias: str) -> bool:
-    """Return whether a PostgreSQL database rejects all writes of this connection."""
-    if connections[alias].vendor != "postgresql":
+    """Return whether a PostgreSQL or MySQL server is read-only for this connection."""
+    if (query := _READ_ONLY_QUERIES.get(connections[alias].vendor)) is None:
         return False
     with connections[alias].cursor() as cursor:
-        cursor.execute("SELECT current_setting('transaction_read_only')")
-        return bool(cursor.fetchone()[0] == "on")
+        cursor.execute(query)
+        return any(str(value).lower() not in ("0", "off") for value in cursor.fetchone())
 
 
 def find_rejection(alias: str) -> str | None:

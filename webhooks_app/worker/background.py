@@ -8,8 +8,9 @@ from typing import ClassVar, Protocol, TypeVar
 from django.db import connections
 
 from ..db.deadlines import supervise_connections
-from ..db.reconnect import Outage, close_broken_connections
+from ..db.reconnect import Outage
 from ..db.rejected_writes import describe_error
+from ..db.switchover import refresh_connections
 from ..runtime.process import PerProcess
 from ..scrubbing import protect_error_reports
 
@@ -63,7 +64,7 @@ class BackgroundThread:
                 self._stopping.wait(outage.record_failure())
             else:
                 outage.record_success()
-                close_broken_connections()
+                refresh_connections()
         connections.close_all()
 
     def _poll(self) -> None:

@@ -11,6 +11,7 @@ from ..actions.jobs.runner import run_batch
 from ..conf import current
 from ..db import transactions
 from ..db.locks import ExpiringLock
+from ..db.switchover import close_read_only_connections
 from ..models import Job
 from .background import BackgroundThread, hold_per_process
 from .loop import get_job_delay
@@ -93,12 +94,13 @@ class JobThread(BackgroundThread):
         # The first query does not need the database's time, which halves the cost of an idle poll.
         has_active_jobs = Job.objects.filter(state__in=ACTIVE_STATES).exists()
         if has_active_jobs and _get_unclaimed_jobs(current().DATABASE).exists():
-            has_run = run_jobs(stopping=lambda: not self._renew_lock(), sleep=self._stopping.wait)
+            has_run = run_jobs(stopping=lambda: not self._prepare_batch(), sleep=self._stopping.wait)
             if self._run_lock.release() and has_run:
                 self._wakeup.set()  # A job may have been created while this thread held the lock.
 
-    def _renew_lock(self) -> bool:
+    def _prepare_batch(self) -> bool:
         """Acquire or renew the lock, and return whether this thread may continue."""
+        close_read_only_connections()  # An erasure would miss the new entries of an outbox that has moved.
         return not self._stopping.is_set() and self._run_lock.acquire(timedelta(seconds=LOCK_SECONDS))
 
 

@@ -43,6 +43,9 @@ class Listener(BackgroundThread):
 
     def _poll(self) -> None:
         """Listen until the subscription is due for renewal. Each return resets the delay after errors."""
+        if connections[self._alias].connection is None:  # The subscription has ended with its session.
+            self.is_listening = False
+            self._subscription = None
         try:
             if self._subscription is not None:
                 self._subscription.renew()

@@ -21,6 +21,7 @@ from ..db.deadlines import get_confirmed_wait_time
 from ..db.reconnect import Outage, close_broken_connections, needs_new_process
 from ..db.recovery import Recovery
 from ..db.rejected_writes import describe_error, remember_rejection
+from ..db.switchover import refresh_connections
 from ..db.transactions import close_if_broken
 from ..destinations.network import get_net_options
 from ..models.delivery import BULK
@@ -201,6 +202,7 @@ class Worker:
             self._refresh_at = time.monotonic() + SWEEP_INTERVAL_SECONDS
             self._since = EPOCH  # Find the old poll times that a slow transaction committed late.
             self.configs.evict_expired()
+            refresh_connections()
 
     def _handle_error(self, error: Exception, outage: Outage) -> None:
         if isinstance(error, DatabaseError | InterfaceError):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from django.db import connections
 
 from ..db.deadlines import supervise_connections
-from ..db.reconnect import close_broken_connections
+from ..db.switchover import refresh_connections
 from ..destinations.base import BlockingCall, Steps, run_steps
 from ..net import watchdog
 from ..pipeline.sending.send import post
@@ -229,7 +229,6 @@ class SenderPool:
                 self._busy_since[thread_id] = time.monotonic()
                 run_steps(task, post)
                 del self._busy_since[thread_id]
-                close_broken_connections()
         finally:
             self._busy_since.pop(thread_id, None)
             with self._lock:
@@ -239,6 +238,7 @@ class SenderPool:
     def _get_next_task(self) -> Steps[None] | None:
         """Wait for a task. Return None if this thread is no longer needed."""
         while True:
+            refresh_connections()
             try:
                 return self._tasks.get(timeout=IDLE_EXIT_SECONDS)
             except queue.Empty:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from django.db import connections
 
 from ..db.deadlines import supervise_connections
-from ..db.reconnect import close_broken_connections
+from ..db.switchover import refresh_connections
 from ..exceptions import OutOfResources
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -59,7 +59,7 @@ class FairThreads:
             owner, work = task
             try:
                 work()
-                close_broken_connections()
+                refresh_connections()
             except BaseException:  # The thread must survive to run other work.
                 logger.exception("Internal error in a thread that sends events to a message broker.")
             finally:

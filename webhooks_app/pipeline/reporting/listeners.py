@@ -19,7 +19,7 @@ from django.db import connections
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, check_patterns, matches
 from ...core.validation import InvalidValue
 from ...db.deadlines import supervise_connections
-from ...db.reconnect import close_broken_connections
+from ...db.switchover import refresh_connections
 from ...exceptions import ConfigurationError
 from ...models import OutboxEntry
 from ...runtime.process import PerProcess
@@ -136,7 +136,7 @@ class ListenerThread:
             if calls.empty():
                 connections.close_all()
             else:
-                close_broken_connections()
+                refresh_connections()
 
 
 def run_queued_calls() -> None:

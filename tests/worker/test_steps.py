@@ -11,6 +11,7 @@ import pytest
 from webhooks_app.db import reconnect
 from webhooks_app.pipeline.fan_out.batch import FanOutResult
 from webhooks_app.pipeline.record.endpoints import Recorded
+from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.worker import loop, polling, recorder, schedule, throttle
 from webhooks_app.worker.schedule import SharedTimes
@@ -162,6 +163,25 @@ def test_due_retries_get_a_turn_although_new_events_could_take_every_slot(stage,
         worker.wake()
         claim_count += "claim" in stage.run_pass(worker)[1]
     assert claim_count == 3
+
+
+def test_due_retries_get_a_turn_although_new_events_could_take_the_owners_share(stage, worker, monkeypatch):
+    def fill_share(alias, source, claim):
+        while claim is not None and worker._capacity.has_slot_for(ENDPOINT):
+            worker._capacity.acquire(ENDPOINT)
+        return sent(1)
+
+    monkeypatch.setattr(type(worker._scheduler), "has_many_dead_rows", lambda *_: True)
+    monkeypatch.setattr(loop, "fan_out_batch", fill_share)
+    stage.batches.append(sent(1))
+    had_slot = []
+    stage.on_claim = lambda: had_slot.append(worker._capacity.has_slot_for(ENDPOINT))
+    for _ in range(6):
+        stage.poll_time = stage.database_time
+        worker._capacity = Capacity.for_worker(stage.max_requests)
+        worker.wake()
+        stage.run_pass(worker)
+    assert had_slot == [False, True] * 3
 
 
 def test_idle_worker_polls_at_its_interval(stage, worker):

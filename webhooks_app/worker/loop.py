@@ -341,6 +341,11 @@ class Worker:
         else:
             self._max_endpoints = min(MAX_LEASE_SIZE, 2 * self._max_endpoints)
         self._send(lease, work)
+        # An owner's share of the slots ends before the process has none left.
+        self._lacked_slots_for_due = not self._has_slots_for(lease)
+
+    def _has_slots_for(self, lease: Lease) -> bool:
+        return all(map(self._capacity.has_slot_for, lease.endpoints.values()))
 
     def _send(self, lease: Lease, work: PassResult) -> None:
         if lease.groups or lease.lost:
@@ -355,8 +360,7 @@ class Worker:
             for steps in in_flight.iter_send_steps(self.is_stopping):
                 self.senders.submit(steps)
         # Another process may have slots for an owner that has used up its share in this one.
-        has_slots = all(map(self._capacity.has_slot_for, lease.endpoints.values()))
-        work.has_backlog |= lease.has_more or not has_slots
+        work.has_backlog |= lease.has_more or not self._has_slots_for(lease)
         # This comes last, so that an error in logging or signals cannot prevent sending.
         announce.report_lease(lease)
 

@@ -11,6 +11,7 @@ from hashlib import sha256
 from time import monotonic
 from typing import Any, Final
 
+from ..core.addresses.ssrf import Target
 from ..core.errors.brokers import CLOCK_DETAILS
 from ..core.errors.services.aws import (
     EVENTBRIDGE_ERRORS,
@@ -160,7 +161,7 @@ class EventBridge(AWS):
 
     def __init__(self) -> None:
         # The endpoints whose bus was checked in the current interval.
-        self._checked_endpoints: set[str] = set()
+        self._checked_endpoints: set[tuple[str, Target]] = set()
         self._interval_ends_at = 0.0
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
@@ -174,7 +175,7 @@ class EventBridge(AWS):
         """Return whether the bus does not exist. PutEvents reports success even for a missing bus."""
         if monotonic() >= self._interval_ends_at:
             self._checked_endpoints, self._interval_ends_at = set(), monotonic() + BUS_CHECK_INTERVAL_SECONDS
-        if place.path == "default" or place.name in self._checked_endpoints:
+        if place.path == "default" or (place.name, place.target) in self._checked_endpoints:
             return False
         try:
             client.describe_event_bus(Name=place.path)
@@ -196,7 +197,7 @@ class EventBridge(AWS):
                 "The endpoint's AWS credentials need the permission events:DescribeEventBus."
             )
             logger.warning(message, place.webhook, sanitize_name(error.response["Error"].get("Code")))
-        self._checked_endpoints.add(place.name)
+        self._checked_endpoints.add((place.name, place.target))
         return False
 
 

@@ -7,7 +7,7 @@ subclass `Broker` and add its dotted path to the DESTINATIONS setting.
 import atexit
 import json
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
@@ -197,14 +197,21 @@ class Connection(Protocol):
 C = TypeVar("C", bound=Connection)
 
 
+def _get_group_key(place: Place) -> Hashable:
+    """Return what must be equal for a connection to be reused.
+
+    The name is not enough. A password in an external secret store can change at any time, and a database that
+    has lost commits assigns a revision again.
+    """
+    return place.name, place.target, place.login, place.certificates
+
+
 class _IdleConnections(Generic[C]):
     """The connections that a pool holds in one process."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
-        # The key includes the login, because a password from an external secret store can change while
-        # `Place.name` stays the same.
-        self.groups: dict[tuple[str, Login], list[tuple[float, C]]] = {}
+        self.groups: dict[Hashable, list[tuple[float, C]]] = {}
 
     def remove_older_than(self, cutoff: float) -> list[C]:
         expired: list[C] = []
@@ -248,7 +255,7 @@ class Connections(Generic[C]):
         reusable = None
         with idle.lock:
             stale = idle.remove_older_than(monotonic() - self.IDLE)
-            group = idle.groups.get((place.name, place.login), [])
+            group = idle.groups.get(_get_group_key(place), [])
             while group and reusable is None:
                 _, connection = group.pop()
                 if connection.is_quiet():
@@ -263,7 +270,7 @@ class Connections(Generic[C]):
         """Put a connection back in the pool. The connection must have no outstanding requests."""
         idle = self._idle.get()
         with idle.lock:
-            idle.groups.setdefault((place.name, place.login), []).append((monotonic(), connection))
+            idle.groups.setdefault(_get_group_key(place), []).append((monotonic(), connection))
 
 
 _pools: WeakSet[Connections[Any]] = WeakSet()

@@ -16,7 +16,7 @@ from datetime import datetime
 from functools import partial
 from itertools import chain
 
-from django.db import InterfaceError, OperationalError, transaction
+from django.db import InterfaceError, OperationalError, connections, transaction
 
 from ...conf import current
 from ...db import transactions
@@ -94,6 +94,7 @@ class FanOutResult:
         quarantined: entries whose event ID belongs to another event.
         lease: the deliveries claimed in the same transaction.
         planned: the events with their endpoints.
+        outbox_session: the driver's connection on which the entries were read.
     """
 
     has_lock: bool = True
@@ -110,6 +111,7 @@ class FanOutResult:
     now: datetime | None = None
     lease: Lease | None = None
     planned: Sequence[PlannedEvent] = ()
+    outbox_session: object = None
 
     @property
     def seconds_until_poll(self) -> float:
@@ -297,12 +299,12 @@ def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns
     again, and their events are recognized.
     """
     if batch.dispatched and batch.now and alias != outbox_alias:
-        now, ids = batch.now, batch.dispatched
-        run_transaction(
-            outbox_alias, lambda tx: mark_dispatched(tx, ids, now, batch.cancelled_ids), batched=True
+        now = batch.now
+        _update_entries(
+            outbox_alias, batch, lambda tx: mark_dispatched(tx, batch.dispatched, now, batch.cancelled_ids)
         )
     if batch.duplicate_ids:
-        run_transaction(outbox_alias, lambda tx: delete_duplicates(tx, batch.duplicate_ids))
+        _update_entries(outbox_alias, batch, lambda tx: delete_duplicates(tx, batch.duplicate_ids))
     if batch.broadcast_ids:
         broadcasts.start_jobs(outbox_alias, batch.broadcast_ids)
     listeners.queue_calls(outbox_alias, batch.planned)
@@ -310,6 +312,19 @@ def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns
     # This runs after the commit, so that signal receivers cannot delay fan-out or see a rolled-back change.
     for entry in batch.quarantined:
         quarantine_entry(outbox_alias, entry, transactions.db_now(outbox_alias))
+
+
+def _update_entries(outbox_alias: str, batch: FanOutResult, update: Callable[[Tx], None]) -> None:
+    """Update the batch's entries, or leave them to the next batch if the connection has been replaced.
+
+    A new connection can lead to a server that has lost the entries, and has given their IDs to new ones.
+    """
+
+    def work(tx: Tx) -> None:
+        if connections[outbox_alias].connection is batch.outbox_session:
+            update(tx)
+
+    run_transaction(outbox_alias, work, batched=True)
 
 
 def _trace(events: Sequence[PlannedEvent], started_ns: int) -> None:
@@ -335,6 +350,7 @@ def _fan_out(
         selection = _read_outbox(tx, outbox_alias, only_entry_id, after)
     if not selection.entries:
         return FanOutResult()
+    outbox_session = connections[outbox_alias].connection
     entries = [entry for entry in selection.entries if entry.type != broadcasts.BROADCAST_TYPE]
     broadcast_ids = [entry.id for entry in selection.entries if entry.type == broadcasts.BROADCAST_TYPE]
     if broadcast_ids:
@@ -357,6 +373,7 @@ def _fan_out(
     batch.dispatched += finished
     batch.cancelled_ids = cancelled.keys()
     batch.broadcast_ids = broadcast_ids
+    batch.outbox_session = outbox_session
     batch.postponed = set(selection.tenants) - partners.keys()
     return batch
 

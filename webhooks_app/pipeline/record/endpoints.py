@@ -143,7 +143,9 @@ def _apply_results(
         state = states.rows[send_result.delivery.endpoint_id]
         _lower_due_time(state, _to_datetime(send_result.delivery.due))
         # Without its payload, a delivery is postponed again and again, so it never becomes overdue.
-        if send_result.payload is None and send_result.delivery.trigger != "manual":
+        # If a failover has lost the lease, nothing is released, and the row may be another endpoint's.
+        is_postponed = send_result.payload is None and (recorded.released or send_result.delivery.is_ping)
+        if is_postponed and send_result.delivery.trigger != "manual":
             state.blocked_at = state.blocked_at or now
 
 

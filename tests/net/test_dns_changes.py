@@ -186,6 +186,28 @@ def test_host_without_ipv4_addresses_waits_for_ipv6(dns):
     assert look_up() == ("::1",)
 
 
+@pytest.mark.slow
+def test_slow_lookup_does_not_end_with_only_the_ipv6_addresses(dns, pass_a_minute, serve, transport_to):
+    """A resolver caches the families separately, so their TTLs differ. Nothing listens on IPv6."""
+    dns.records[HOST, A] = Records(("127.0.0.1",), ttl=3)
+    dns.records[HOST, AAAA] = Records(("::1",), ttl=200)
+    look_up()
+    dns.on_query = lambda: time.sleep(0.8)
+    pass_a_minute()
+    server = serve(answers_once(OK))
+    assert transport_to(server, dns_timeout=TIMEOUT_SECONDS).post(request_to(server)).error == ""
+
+
+@pytest.mark.slow
+def test_slow_lookup_of_a_host_without_ipv4_ends_with_its_known_addresses(dns, pass_a_minute):
+    dns.records[HOST, A] = Records()
+    dns.records[HOST, AAAA] = Records(("::1",))
+    look_up()
+    fail_with(dns, SILENT)
+    pass_a_minute()
+    assert guard.resolve(HOST, timeout=3.0) == ("::1",)
+
+
 def fail_with(dns: NameServer, records: Records) -> None:
     dns.records[HOST, A] = dns.records[HOST, AAAA] = records
 

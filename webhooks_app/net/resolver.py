@@ -2,6 +2,7 @@
 
 import socket
 import threading
+from collections.abc import Iterable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
@@ -121,6 +122,8 @@ class Resolver:
         """
         lookup = self._lookups.find(host)
         known = self._get_known_addresses(host)
+        if _has_ipv4(self._known.get(host) or ()) and not _has_ipv4(known):
+            return  # The IPv4 addresses have expired first, and many machines cannot reach the others.
         if known and lookup is not None and not lookup.done():
             seconds = min(MAX_KNOWN_SHARE_SECONDS, min(known.values()) - monotonic())
             with suppress(InvalidStateError):  # The response has just arrived.
@@ -188,6 +191,10 @@ class Resolver:
                     channel.reinit()
                     self._used_channels.remove(channel)
                     self._empty_channels.append(channel)
+
+
+def _has_ipv4(addresses: Iterable[str]) -> bool:
+    return any(":" not in address for address in addresses)
 
 
 def _parse_result(result: "pycares.AddrInfoResult | None", error: int | None) -> LookupResult:

@@ -16,7 +16,7 @@ from tests.support.net.sending import HOST, LONG_TIMEOUT, LOOPBACK, SHORT_TIMEOU
 from tests.support.net.servers import OK, answers, breaks, hangs, reply
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.net import curl
+from webhooks_app.net import curl, hosts
 from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
 
@@ -40,6 +40,12 @@ def http2(serve, authority):
     return start
 
 
+@pytest.fixture
+def one_group(monkeypatch):
+    """Make a few concurrent requests share a connection, as 16 times as many would."""
+    monkeypatch.setattr(hosts, "GROUP_COUNT", 1)
+
+
 @only_curl
 def test_a_request_is_the_same_over_http2(http2, transport_to):
     server = http2(echo)
@@ -50,6 +56,7 @@ def test_a_request_is_the_same_over_http2(http2, transport_to):
     assert headers["webhook-id"] == "evt_1"
 
 
+@pytest.mark.usefixtures("one_group")
 def test_many_requests_share_a_connection(http2, authority):
     server = http2(echo)
     rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
@@ -64,6 +71,7 @@ def test_many_requests_share_a_connection(http2, authority):
     assert server.connections == 1
 
 
+@pytest.mark.usefixtures("one_group")
 def test_busy_connection_does_not_hit_the_event_limit(http2, authority, monkeypatch):
     monkeypatch.setattr(curl, "MAX_SOCKET_EVENTS", 40)
     server = http2(echo)
@@ -177,6 +185,7 @@ def test_invalid_header_keeps_the_status_and_ends_the_use_of_http2(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_reading", [True, False])
+@pytest.mark.usefixtures("one_group")
 def test_timeout_does_not_disturb_a_working_connection(serve, authority, is_reading):
     """The server sends nothing until the first request has timed out. It may also have stopped reading."""
     timed_out = threading.Event()
@@ -218,6 +227,7 @@ def test_timeout_does_not_disturb_a_working_connection(serve, authority, is_read
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("one_group")
 def test_timeout_retires_a_connection_whose_state_is_unknown(http2, authority, monkeypatch):
     """gVisor returns zeros for the fields of TCP_INFO that describe silence."""
     get_option = socket.socket.getsockopt
@@ -249,6 +259,7 @@ def test_timeout_retires_a_connection_whose_state_is_unknown(http2, authority, m
         assert (server.connections, loop.open) == (2, 1)
 
 
+@pytest.mark.usefixtures("one_group")
 def test_concurrent_uploads_do_not_hit_the_event_limit(http2, authority, monkeypatch):
     monkeypatch.setattr(curl, "MAX_SOCKET_EVENTS", 20)
     streams = []

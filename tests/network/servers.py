@@ -1,12 +1,29 @@
 """Servers that other test hosts can reach. Create and start them inside `Host.entered()`."""
 
+import shutil
+
 import trustme
 
+from scripts.servers.processes import Server, is_listening
 from scripts.services import PgBouncer, Postgres, Redis
 
 from .hosts import SUBNET
 
 SERVER_ADDRESS = "10.77.0.1"
+
+_NODE_PROGRAM = """
+const [port, upstream] = process.argv.slice(1).map(Number);
+const pem = fs.readFileSync("server.pem");
+http2.createSecureServer({ key: pem, cert: pem }, (request, response) => {
+  const headers = Object.entries(request.headers).filter(([name]) => !name.startsWith(":"));
+  const options = { method: "POST", headers: Object.fromEntries(headers) };
+  const forwarded = http.request(`http://127.0.0.1:${upstream}${request.url}`, options, (result) => {
+    result.resume();
+    response.writeHead(result.statusCode).end();
+  });
+  request.pipe(forwarded.on("error", () => response.destroy()));
+}).listen(port, "0.0.0.0");
+"""
 
 
 class NetworkPostgres(Postgres):
@@ -51,3 +68,22 @@ class NetworkPgBouncer(PgBouncer):
 class NetworkRedis(Redis):
     def command(self):
         return [*super().command(), "--bind", "127.0.0.1", SERVER_ADDRESS, "--protected-mode", "no"]
+
+
+class NodeHttp2(Server):
+    """Node.js's `http2` server with its defaults, in front of a loopback port. It rejects HTTP/1.1."""
+
+    name = "node"
+
+    def __init__(self, port, upstream_port, files):
+        super().__init__()
+        self.port = port
+        self._upstream_port = upstream_port
+        for name, content in files.items():
+            (self.folder / name).write_bytes(content)
+
+    def command(self):
+        return [shutil.which("node"), "--eval", _NODE_PROGRAM, str(self.port), str(self._upstream_port)]
+
+    def ready(self):
+        return is_listening(self.port)

@@ -10,7 +10,7 @@ from tests.e2e.listening import DefaultRunCommand
 from tests.e2e.processes import Worker
 from webhooks_app.models import Attempt, EndpointState
 
-from .servers import SERVER_ADDRESS
+from .servers import SERVER_ADDRESS, NodeHttp2
 
 HOST_NAME = "hooks.customer.test"
 HTTPS_PORT = 8443
@@ -33,9 +33,19 @@ class Site:
         """Run a server until the test ends."""
         return self._stack.enter_context(server)
 
-    def start_nginx(self, *, http2=True, directives=""):
+    def issue_certificate(self):
+        """Return the files that a web server needs."""
         certificate = self._authority.trusted.issue_cert(HOST_NAME)
-        files = {"server.pem": certificate.private_key_and_cert_chain_pem.bytes()}
+        return {"server.pem": certificate.private_key_and_cert_chain_pem.bytes()}
+
+    def start_node(self):
+        with self.receiver_host.entered():
+            return self.start_server(
+                NodeHttp2(HTTPS_PORT, self.stage.receiver.port, self.issue_certificate())
+            )
+
+    def start_nginx(self, *, http2=True, directives=""):
+        files = self.issue_certificate()
         listen = f"listen {self.receiver_host.address}:{HTTPS_PORT} ssl {'http2' if http2 else ''};"
         with self.receiver_host.entered():
             nginx = Nginx(self.stage.receiver.port, files, http2=http2, directives=listen + directives)

@@ -1,5 +1,6 @@
 """Connections, attempts and duplicates on a link with a round trip."""
 
+import shutil
 import time
 
 import pytest
@@ -7,9 +8,10 @@ from django.db import transaction
 
 from tests.e2e.listening import LISTENERS, wait_for_listener
 from tests.e2e.settings import ALIAS
+from tests.support.net.receiver import Reply
 from tests.support.plugins.servers import requires
-from webhooks_app import emit_many
-from webhooks_app.models import Endpoint
+from webhooks_app import emit_many, endpoints
+from webhooks_app.models import Attempt, Delivery, Endpoint
 
 from .site import WORKER_KINDS
 from .switch import Loss, PortLimit
@@ -26,8 +28,8 @@ def add_tenants(site, count):
     return tenants
 
 
-def emit_for_each(tenants):
-    events = [{"type": "order.paid", "data": {}, "tenant": tenant} for tenant in tenants]
+def emit_for_each(tenants, data=None):
+    events = [{"type": "order.paid", "data": data or {}, "tenant": tenant} for tenant in tenants]
     with transaction.atomic(using=ALIAS):
         return [event.id for event in emit_many(events)]
 
@@ -40,12 +42,11 @@ def start_and_send_one_event(site, kind="run", transport="curl"):
     return event_ids
 
 
-def test_burst_to_a_known_http2_host_shares_connections(site):
+@pytest.mark.parametrize("response_seconds", [0, 1])
+def test_burst_to_a_known_http2_host_shares_connections(site, response_seconds):
     site.start_nginx(directives="keepalive_timeout 1s;")
     tenants = add_tenants(site, 200)
-    # The first response is quick if it takes less than 0.6 seconds, not counting this longer round trip.
-    Endpoint.objects.filter(tenant_id="t0").update(policy_overrides={"total_timeout": 60.0})
-    site.switch.round_trip_seconds = 0.7
+    site.stage.receiver.on("t0", Reply(delay=response_seconds))
     closings = []
     site.switch.add_rule(lambda packet: note_closing(site, packet, closings))
     event_ids = start_and_send_one_event(site)
@@ -58,9 +59,42 @@ def test_burst_to_a_known_http2_host_shares_connections(site):
     site.stage.until(
         lambda: nat.blocked or len(site.stage.receiver.posts) > len(tenants), "the burst is sent"
     )
-    # Two connections have enough streams. A pause of the worker can let nginx close one of them.
-    assert len(nat.connections) <= 4
+    # A pause of the worker can let nginx close some of the 16 connections.
+    assert 16 <= len(nat.connections) <= 32
     site.check_sent_once(event_ids)
+
+
+needs_node = pytest.mark.skipif(not shutil.which("node"), reason="not run: needs Node.js (package nodejs)")
+
+
+@pytest.mark.parametrize("server", ["nginx", pytest.param("node", marks=needs_node)])
+@pytest.mark.parametrize("is_batched", [False, True], ids=["tenants", "batches"])
+def test_large_uploads_do_not_share_one_window(site, server, is_batched):
+    """One connection needs about 25 seconds for these 4 MB.
+
+    The limit is Node.js's flow-control window, or else TCP's window, which the hosts keep as small as packet
+    loss would.
+    """
+    if server == "node":
+        site.start_node()
+    else:
+        site.start_nginx()
+    tenants = add_tenants(site, 16)
+    start_and_send_one_event(site)
+    site.switch.round_trip_seconds = 0.4
+    if is_batched:
+        endpoint = Endpoint.objects.get(tenant_id="t0")
+        endpoints.update(endpoint, batch={"max_events": 50})
+        endpoints.pause(endpoint)
+        event_ids = emit_for_each(400 * ["t0"], {"text": "x" * 10_000})
+        site.stage.until(lambda: Delivery.objects.count() > len(event_ids), "the backlog is complete")
+        endpoints.resume(endpoint)
+    else:
+        event_ids = emit_for_each(tenants, {"text": "x" * 250_000})
+    failures = Attempt.objects.exclude(http_status=200)
+    site.stage.until(lambda: failures.exists() or not site.stage.open(), "the events are sent", every=0.2)
+    assert not failures.exists()
+    assert Delivery.objects.filter(state="delivered").count() == 1 + len(event_ids)
 
 
 def note_closing(site, packet, closings):

@@ -1,6 +1,9 @@
 """A worker delivers to the servers that customers run, and its attempts agree with their logs."""
 
 import threading
+from collections import defaultdict
+from contextlib import nullcontext, suppress
+from itertools import cycle
 from random import Random
 
 import pytest
@@ -110,6 +113,37 @@ def test_reload_under_traffic_loses_no_event(case, start_site):
     assert len(site.upstream.accepted) == site.event_count
     # Only the requests that are open during a reload can fail.
     assert site.count_outcomes().total() - site.event_count <= reload_count * case.max_in_flight
+
+
+def send_overlapping(site, count, get_worker=nullcontext):
+    """Send a quick event and then a burst, whose requests succeed only if all are handled concurrently."""
+    site.send(1)
+    EndpointState.objects.update(window=count)
+    all_handled = threading.Barrier(count)
+
+    def respond(post):
+        with get_worker(post), suppress(threading.BrokenBarrierError):
+            all_handled.wait(20)
+        return Reply(500 if all_handled.broken else 200)
+
+    site.upstream.on("hooks", respond)
+    site.send(count)
+    assert site.count_outcomes() == {200: 1 + count}
+
+
+@for_each(Case("defaults", Apache, max_in_flight=20))
+def test_burst_is_not_limited_to_the_threads_of_one_connection(case, start_site):
+    """At first, Apache handles six concurrent requests of an HTTP/2 connection."""
+    send_overlapping(start_site(case), 12)
+
+
+@pytest.mark.parametrize("transport", ["curl"])
+@for_each(Case("balancer", Nginx, "proxy_set_header Client-Port $remote_port;"))
+def test_burst_reaches_each_server_behind_a_tcp_balancer(case, start_site):
+    """The connections go in turn to four servers, which have two workers each."""
+    servers = cycle([threading.Semaphore(2) for _ in range(4)])
+    servers_by_port = defaultdict(servers.__next__)
+    send_overlapping(start_site(case), 8, lambda post: servers_by_port[post.headers["client-port"]])
 
 
 LIMITER = "limit_req zone=five_per_second burst=5 nodelay;"

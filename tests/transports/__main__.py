@@ -7,8 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from webhooks_app.net import transfer
-
 from .cells import Cell
 from .receivers import Receivers
 from .sending import run_cell
@@ -20,9 +18,6 @@ CONCURRENT_CELLS = 12
 def main(names):
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    # The silent cells have a short timeout only to save time. They stand for requests with the default one.
-    transfer.MIN_SHARING_TIMEOUT_SECONDS = 0
-    transfer.MAX_STREAMS = 1
     cells = list(map(Cell.parse, names))
     with TemporaryDirectory() as folder, Receivers(Path(folder)) as receivers:
         for cell in cells:

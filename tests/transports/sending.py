@@ -152,6 +152,12 @@ def _prepare_connections(run, relay):
         return
     run.send_to_all_hosts("first", status=200, flaw="clean")
     run.sender.finish()
+    if run.cell.is_silent and run.cell.uses_http2:
+        # Concurrent requests each get a connection. The second round restarts the server's idle timers.
+        for name in ("opening", "open"):
+            for number in range(EVENTS_PER_HOST):
+                run.send_to_all_hosts(f"{name}{number}", status=200, flaw="clean")
+            run.sender.finish()
     if state != "reused":
         run.sender.run_for(0.3)
     if state == "closed":

@@ -11,7 +11,7 @@ import select
 import socket
 import threading
 from collections import defaultdict, deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -30,12 +30,14 @@ from . import guard, tls, watchdog
 from .curl_options import CA_CACHE_SECONDS, get_bundle_version, set_fixed_options
 from .expiry import Deadlines, SlowLookups
 from .guard import LookupResult, ResolutionError
+from .hosts import HostState, remember_host
 from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_interruption
 from .proxy import get_proxy, order_addresses
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
 from .silence import check_silence, get_local_port
-from .transfer import HostState, ResultCallback, Transfer
+from .spreading import Spreader
+from .transfer import ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
 
@@ -47,13 +49,6 @@ _EPOLL_MASKS: Final = {
     pycurl.POLL_OUT: select.EPOLLOUT,
     pycurl.POLL_INOUT: select.EPOLLIN | select.EPOLLOUT,
 }
-_MAX_REMEMBERED_HOSTS: Final = 4_096
-# A request waits at most this long to share another request's handshake. It then opens its own connection,
-# because that handshake may hang, or the host may no longer support HTTP/2.
-MAX_HANDSHAKE_WAIT_SECONDS = 2.0
-# Requests do not wait while a host's open bodies exceed this size. Some servers, such as Node.js, accept only
-# 64 KiB per round trip on each connection.
-MAX_SHARED_BODY_BYTES: Final = 524_288
 # The maximum number of epoll events on a socket during one response or handshake. Every event costs CPU time,
 # even if it carries little data.
 MAX_SOCKET_EVENTS: Final = 1_024
@@ -68,17 +63,6 @@ SocketOrigin: TypeAlias = tuple[Transfer, int, HostState]
 # itself. A host's connection count can then be too high. The only effect is that the DNS lookup is delayed
 # until libcurl asks for a new socket.
 USE_CLOSE_CALLBACK = tuple(map(int, re.findall(r"\d+", pycurl.version.split()[0]))) >= (7, 49, 1)
-
-
-def _get_handshake_wait(request: Request) -> float:
-    """Return how long a request may wait. Most of its timeout must remain for the receiver."""
-    return min(MAX_HANDSHAKE_WAIT_SECONDS, request.connect_timeout / 2, request.total_timeout / 10)
-
-
-def _remember_host(hosts: dict[tuple[str, int], None], origin: tuple[str, int]) -> None:
-    hosts[origin] = None
-    if len(hosts) > _MAX_REMEMBERED_HOSTS:
-        del hosts[next(iter(hosts))]
 
 
 class Loop:
@@ -101,12 +85,9 @@ class Loop:
         # The hosts and ports whose HTTP/2 responses libcurl rejects, oldest first. They are sent HTTP/1.1,
         # so that their headers can be read. Unlike a `HostState`, an entry outlasts the host's connections.
         self._http1_hosts: dict[tuple[str, int], None] = {}
-        # Likewise, the quick ones whose last response used HTTP/2. Only their requests share a handshake. For
-        # an HTTP/1.1 host, libcurl would make one handshake at a time. A slow host may need all of its
-        # servers, and a TCP load balancer gives each connection to only one.
-        self._sharing_hosts: dict[tuple[str, int], None] = {}
+        self._spreader = Spreader()
         self._socket_origins: dict[int, SocketOrigin] = {}
-        self._local_ports: dict[int, int] = {}  # By socket. `_find_socket()` adds the entries.
+        self._local_ports: dict[int, int] = {}  # By socket. `_find_sockets()` adds the entries.
         # The number of events on each socket during its current request.
         self._event_counts: defaultdict[int, int] = defaultdict(int)
         # If a TLS handshake uses too much CPU time, all endpoints of the same owner (a tenant, a partner or
@@ -114,7 +95,6 @@ class Loop:
         # block ends.
         self._tls_blocked_until: dict[str, float] = {}
         self._deadlines = Deadlines()
-        self._handshake_waits = Deadlines()
         self._slow_lookups = SlowLookups()
         # The loop listens only while it waits in `run()`. The offset is the clock after the last wait.
         self._clock = InterruptionClock()
@@ -199,7 +179,7 @@ class Loop:
             now + seconds,
             self._timer_at or inf,
             self._deadlines.earliest(),
-            self._handshake_waits.earliest(),
+            self._spreader.earliest(),
             self._slow_lookups.earliest(),
         )
         if events := self._wait_for_events(0.0 if self._calls else max(0.0, until - now)):
@@ -217,7 +197,9 @@ class Loop:
         # `now` precedes the wait, so everything that arrived before these deadlines has been read. For the
         # same reason, libcurl is not given the total timeout: it checks that before it reads.
         self._expire_transfers(now)
-        self._end_handshake_waits(now)
+        for transfer in self._spreader.pop_released(now):
+            self._leave_group(transfer)
+            self._send(transfer)
         while self._headers_received:
             transfer = self._headers_received.pop()
             if transfer.headers_complete and transfer.is_added:
@@ -335,31 +317,23 @@ class Loop:
 
     def _send(self, transfer: Transfer) -> None:
         """Pass a request to libcurl, which reuses a connection or connects to the validated addresses."""
-        host = self._get_host(transfer)
-        transfer.may_share_handshake &= (transfer.target.host, transfer.target.port) in self._sharing_hosts
-        transfer.may_share_handshake &= host.body_bytes + len(transfer.request.body) <= MAX_SHARED_BODY_BYTES
+        self._get_host(transfer)
+        self._spreader.join_group(transfer)
+        if transfer.is_waiting:
+            return
+        if not transfer.addresses and not transfer.group.address:  # The group has never had a connection.
+            self._leave_group(transfer)
+            self._resolve_host(transfer)
+            return
         try:
             transfer.configure_handle()
         except (pycurl.error, ValueError):  # An invalid request must not stop the loop.
+            self._leave_group(transfer)
             self._fail(transfer, Failure("invalid_url", "refused_by_libcurl"))
-            self._evict_idle_host(host)
             return
-        host.active_requests += 1
-        host.body_bytes += len(transfer.request.body)
         self._active_transfers.add(transfer)
         transfer.is_added = True
         self._multi.add_handle(transfer.handle)
-        if transfer.may_share_handshake:
-            self._handshake_waits.add(transfer, monotonic() + _get_handshake_wait(transfer.request))
-
-    def _end_handshake_waits(self, now: float) -> None:
-        """Restart the requests that still wait for another request's connection."""
-        for transfer in self._handshake_waits.pop_due(now):
-            if transfer.is_added and transfer.may_share_handshake and not transfer.was_sent:
-                self._sharing_hosts.pop((transfer.target.host, transfer.target.port), None)
-                transfer.may_share_handshake = False
-                transfer.needs_connection = True
-                self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
 
     def _fail(self, transfer: Transfer, failure: Failure | OutOfResources) -> None:
         """Fail an unsent request during the next `run()`."""
@@ -405,6 +379,7 @@ class Loop:
 
     def _before_sending(self, transfer: Transfer, *_: object) -> int:
         self._record_step(transfer)
+        self._spreader.note_connection(transfer)
         return transfer.before_sending()
 
     def _record_step(self, subject: Transfer | int) -> None:
@@ -485,6 +460,8 @@ class Loop:
             if transfer.target.scheme == "https":
                 self._update_protocol(transfer, code)
             self._remove_handle(transfer)
+        elif transfer.is_waiting:
+            self._leave_group(transfer)
         transfer.serial += 1
         self.open -= 1
         transfer.drop_large_body()
@@ -502,10 +479,7 @@ class Loop:
         if transfer.status:
             # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
             host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
-            self._sharing_hosts.pop(origin, None)
-            if host.is_multiplexed and (host.is_quick or transfer.has_succeeded_quickly()):
-                host.is_quick = True
-                _remember_host(self._sharing_hosts, origin)
+            self._spreader.note_protocol(origin, is_http2=host.is_multiplexed)
         if transfer.is_downgraded and transfer.status:
             host.needs_http1 = True
         if not host.is_multiplexed:
@@ -513,15 +487,17 @@ class Loop:
         # An HTTP/2 socket stays in use, so each response resets its event count, however it ends.
         self._event_counts.pop(transfer.handle.getinfo(pycurl.ACTIVESOCKET), None)
         if transfer.has_invalid_headers(code):
-            _remember_host(self._http1_hosts, origin)
+            remember_host(self._http1_hosts, origin)
 
     def _remove_handle(self, transfer: Transfer) -> None:
         self._multi.remove_handle(transfer.handle)
-        transfer.host.active_requests -= 1
-        transfer.host.body_bytes -= len(transfer.request.body)
-        self._evict_idle_host(transfer.host)
         self._active_transfers.discard(transfer)
         transfer.is_added = False
+        self._leave_group(transfer)
+
+    def _leave_group(self, transfer: Transfer) -> None:
+        self._spreader.leave_group(transfer)
+        self._evict_idle_host(transfer.host)
 
     def _open_socket(self, transfer: Transfer, purpose: int, address: Any) -> int:
         if transfer.target.scheme == "https" and monotonic() < self._tls_blocked_until.get(
@@ -533,10 +509,7 @@ class Loop:
         if fd != pycurl.SOCKET_BAD:
             self._untrack_socket(fd)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
-            if not host.connections:
-                host.is_quick = False
             host.connections += 1
-            transfer.may_share_handshake = False
             self._socket_origins[fd] = transfer, transfer.serial, host
         return fd
 
@@ -577,10 +550,12 @@ class Loop:
 
     def _expire_transfers(self, now: float) -> None:
         for transfer in self._deadlines.pop_due(now):
-            if not transfer.is_added:
+            if not transfer.is_added and not transfer.is_waiting:
                 transfer.failure = Failure("dns", "dns_timeout")
             elif now < transfer.deadline:
                 continue  # This deadline was for a DNS lookup that has completed.
+            elif transfer.is_waiting:
+                transfer.failure = Failure("connect", "connect_timeout")
             elif transfer.host.is_multiplexed:
                 self._check_connection(transfer)
             self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
@@ -588,19 +563,22 @@ class Loop:
     def _check_connection(self, transfer: Transfer) -> None:
         """Keep later requests off the HTTP/2 connection of an overdue one, if it may be dead."""
         host = transfer.host
-        fd = self._find_socket(transfer)
-        is_silent = fd is not None and check_silence(fd, transfer.request.total_timeout / 2)
-        if is_silent and transfer.generation == host.generation:
-            host.generation += 1
+        seconds = transfer.request.total_timeout / 2
+        is_silent = any(check_silence(fd, seconds) for fd in self._find_sockets(host, [transfer]))
+        if is_silent and transfer.generation == transfer.group.generation:
+            transfer.group.generation += 1
+            # A host's connections tend to die together, and each would otherwise cost a timeout.
+            others = [other for other in self._active_transfers if other.host is host and other.was_sent]
+            for fd in self._find_sockets(host, others):
+                check_silence(fd, seconds)
 
-    def _find_socket(self, transfer: Transfer) -> int | None:
-        """Return the socket of an active request. libcurl's ACTIVESOCKET does so only from version 8.22."""
-        port = transfer.handle.getinfo(pycurl.LOCAL_PORT)
+    def _find_sockets(self, host: HostState, transfers: list[Transfer]) -> Iterator[int]:
+        """Yield the sockets of active requests. libcurl's ACTIVESOCKET has them only from version 8.22."""
+        ports = {transfer.handle.getinfo(pycurl.LOCAL_PORT) for transfer in transfers}
         for fd in self._requested_masks:
-            _, _, host = self._socket_origins.get(fd) or (None, 0, None)
-            if host is transfer.host:
+            _, _, socket_host = self._socket_origins.get(fd) or (None, 0, None)
+            if socket_host is host:
                 if fd not in self._local_ports:
                     self._local_ports[fd] = get_local_port(fd)
-                if self._local_ports[fd] == port:
-                    return fd
-        return None
+                if self._local_ports[fd] in ports:
+                    yield fd

@@ -2,8 +2,9 @@
 
 import re
 import socket
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ from ..core.retries.retry import get_status_error
 from ..core.states import AttemptResult
 from ..core.text.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources
-from . import tls
+from .hosts import Group, HostState
 from .interruptions import InterruptionClock, measure_interruption
 from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
 from .proxy import UNREACHABLE_STATUSES, Proxy, TunnelRefused, format_host
@@ -41,13 +42,6 @@ _STATUS_LINE = re.compile(rb"HTTP/(?:1\.[0-9]|2|3) ([1-9][0-9]{2})(?: [^\r\n]*)?
 # pycurl has no constants for these error codes.
 _STREAM_RESET: Final = 92
 _TOO_LARGE: Final = 100
-# Far more than the timeouts that can follow each other during a connection's life.
-_GENERATIONS: Final = 256
-# If the server then declines a request, sharing a handshake has wasted a few round trips. A request with a
-# shorter timeout cannot spare them.
-MIN_SHARING_TIMEOUT_SECONDS: Final = 10.0
-# libcurl sends up to this many concurrent requests on one HTTP/2 connection.
-MAX_STREAMS: Final = 100
 _DISCONNECT_ERRORS: Final = frozenset(
     {
         pycurl.E_GOT_NOTHING,
@@ -65,48 +59,6 @@ _TLS_ERRORS: Final = frozenset(
 _PROTOCOL_ERRORS: Final = {pycurl.E_UNSUPPORTED_PROTOCOL: "bad_status", _TOO_LARGE: "too_large"}
 
 
-class HostState:
-    """The connections to one host and port.
-
-    Attributes:
-        connections: The number of open connections.
-        active_requests: The number of requests that libcurl is sending to the host.
-        body_bytes: The total size of their bodies.
-        is_multiplexed: Whether the last response used HTTP/2, so that one connection can carry all requests.
-        is_quick: Whether a request has succeeded quickly since the host last had no connection.
-        needs_http1: The host rejected a request over HTTP/2 and then responded to it over HTTP/1.1, or has
-            sent headers that HTTP/2 forbids.
-        generation: A request reuses only the connections that were opened with the current value. It
-            increases when a connection falls silent, as one does if a proxy's own connection is dead.
-        tunnel_address: The IP address that the proxy was last asked to connect to.
-    """
-
-    __slots__ = (
-        "active_requests",
-        "body_bytes",
-        "connections",
-        "generation",
-        "is_multiplexed",
-        "is_quick",
-        "key",
-        "needs_http1",
-        "tunnel_address",
-    )
-
-    def __init__(self, key: Hashable) -> None:
-        self.key = key
-        self.connections, self.active_requests, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
-        self.body_bytes = 0
-        self.is_quick = False
-        self.needs_http1 = False
-        self.generation = 0
-
-    @property
-    def has_free_connection(self) -> bool:
-        """Whether libcurl can send another request without opening a connection."""
-        return self.connections > (0 if self.is_multiplexed else self.active_requests)
-
-
 class Transfer:
     """A libcurl handle and the state of its current request. Instances are reused.
 
@@ -115,8 +67,9 @@ class Transfer:
             connection was expected to be reused.
         needs_connection: libcurl was denied a connection, either because no address has been validated or
             because it was about to repeat the request.
-        may_share_handshake: The request may wait for a connection that another request is opening.
-        generation: The host's generation when the request was passed to libcurl.
+        is_waiting: The request waits for a connection that another request of its group is opening.
+        wait_ends_at: When the request stops waiting for such connections, or infinity until it first does.
+        generation: The group's generation when the request was passed to libcurl.
         on_headers: Called when the response headers are complete.
         applied_settings: The option values that are already set on the handle.
         serial: A counter that increases when a request starts or finishes. A deadline or DNS result that
@@ -140,6 +93,7 @@ class Transfer:
         "deadline",
         "failure",
         "generation",
+        "group",
         "handle",
         "header_lines",
         "headers",
@@ -150,8 +104,8 @@ class Transfer:
         "is_downgraded",
         "is_retry",
         "is_truncated",
+        "is_waiting",
         "max_body_bytes",
-        "may_share_handshake",
         "needs_connection",
         "on_headers",
         "on_result",
@@ -162,6 +116,7 @@ class Transfer:
         "status",
         "target",
         "tunnel_address",
+        "wait_ends_at",
         "was_delayed",
         "was_sent",
     )
@@ -176,8 +131,10 @@ class Transfer:
         self.on_result: ResultCallback
         self.target: Target
         self.host: HostState
+        self.group: Group
+        self.is_waiting = False
         self.header_lines: list[str] = []
-        self.applied_settings: tuple[str, str, float, bool, int, int, bool] | None = None
+        self.applied_settings: tuple[str, str, float, bool, int, int, int] | None = None
         self.generation = 0
 
     def begin(self, request: Request, on_result: ResultCallback, options: NetOptions) -> None:
@@ -192,9 +149,7 @@ class Transfer:
         self.was_delayed = False
         self.is_retry = False
         self.is_downgraded = False
-        # libcurl would also wait for a connection with other certificates, which it cannot share.
-        self.may_share_handshake = request.certificates is None
-        self.may_share_handshake &= request.total_timeout >= MIN_SHARING_TIMEOUT_SECONDS
+        self.wait_ends_at = inf
         self.addresses: tuple[str, ...] = ()
         self.tunnel_address = ""
         self.reset_for_retry()
@@ -229,16 +184,23 @@ class Transfer:
         self.body = bytearray()
         self.failure: Failure | OutOfResources | None = None
 
+    @property
+    def uses_http1(self) -> bool:
+        """Whether the request must not use HTTP/2."""
+        return self.is_downgraded or self.host.needs_http1
+
     def configure_handle(self) -> None:
         """Set the libcurl options for the request."""
-        request, target, host, setopt = self.request, self.target, self.host, self.handle.setopt
+        request = self.request
+        target = self.target
+        group = self.group
+        setopt = self.handle.setopt
         if self.addresses:
             addresses = ",".join(map(format_host, self.addresses))
             setopt(pycurl.RESOLVE, [f"{target.host}:{target.port}:{addresses}"])
-            host.tunnel_address = self.addresses[0]
-        uses_http1 = self.is_downgraded or host.needs_http1
-        version = pycurl.CURL_HTTP_VERSION_1_1 if uses_http1 else pycurl.CURL_HTTP_VERSION_2TLS
-        self.generation = host.generation
+            group.address = self.addresses[0]
+        version = pycurl.CURL_HTTP_VERSION_1_1 if self.uses_http1 else pycurl.CURL_HTTP_VERSION_2TLS
+        self.generation = group.generation
         # Setting options takes time, and consecutive requests usually have the same values.
         settings = (
             request.url,
@@ -247,7 +209,7 @@ class Transfer:
             self.is_retry,
             version,
             self.generation,
-            self.may_share_handshake,
+            group.number,
         )
         if self.applied_settings != settings:
             self.applied_settings = settings
@@ -255,27 +217,17 @@ class Transfer:
             setopt(pycurl.CUSTOMREQUEST, request.method)
             setopt(pycurl.FRESH_CONNECT, int(self.is_retry))
             setopt(pycurl.HTTP_VERSION, version)
-            setopt(pycurl.PIPEWAIT, int(self.may_share_handshake and not uses_http1))
-            # libcurl has no call that retires a connection, but reuses one only if its TLS options are the
-            # same. OpenSSL ignores the additional separators.
-            setopt(pycurl.SSL_CIPHER_LIST, tls.CIPHERS + ":" * (self.generation % _GENERATIONS))
+            setopt(pycurl.SSL_CIPHER_LIST, group.format_ciphers())
             setopt(pycurl.CONNECTTIMEOUT_MS, int(request.connect_timeout * 1000) or 1)
         if self.proxy:
             # Reused connections need this too, because libcurl matches them by tunnel address.
-            self.tunnel_address = host.tunnel_address
+            self.tunnel_address = group.address
             address = f"{format_host(self.tunnel_address)}:{target.port}"
             setopt(pycurl.CONNECT_TO, [f"{target.host}:{target.port}:{address}"])
         if request.certificates is not None:
             self._set_certificates(request.certificates)
         setopt(pycurl.HTTPHEADER, self.header_lines)
         setopt(pycurl.POSTFIELDS, request.body)
-
-    def has_succeeded_quickly(self) -> bool:
-        """Return whether one server could handle a full connection's requests in turn within the timeout."""
-        getinfo = self.handle.getinfo
-        round_trip: float = getinfo(pycurl.CONNECT_TIME)  # This is 0 for a reused connection.
-        seconds: float = getinfo(pycurl.TOTAL_TIME) - getinfo(pycurl.PRETRANSFER_TIME) - round_trip
-        return self.status < 300 and seconds * MAX_STREAMS < self.request.total_timeout
 
     def count_unsent_bytes(self) -> int:
         """Return how much of the body is left to send, or 0 if the body is small."""

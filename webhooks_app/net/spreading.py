@@ -1,0 +1,91 @@
+"""Spread the `curl` transport's requests over groups, by the rule in `core/http/spreading.py`.
+
+While one request opens a group's connection, the group's other requests wait outside libcurl. Its option
+PIPEWAIT would make them wait for the handshakes of other groups too.
+"""
+
+from collections.abc import Iterator
+from math import inf
+from time import monotonic
+
+from ..core.http.spreading import choose_group, get_handshake_wait
+from .expiry import Deadlines
+from .hosts import Group, remember_host
+from .transfer import Transfer
+
+
+class Spreader:
+    """Assigns a loop's requests to groups. All requests to a host that may lack HTTP/2 join its first."""
+
+    def __init__(self) -> None:
+        # The hosts and ports whose last response used HTTP/2. An entry outlasts the host's connections.
+        self._http2_hosts: dict[tuple[str, int], None] = {}
+        self._wait_ends = Deadlines()
+
+    def note_protocol(self, origin: tuple[str, int], *, is_http2: bool) -> None:
+        """Remember the protocol of a host's response."""
+        self._http2_hosts.pop(origin, None)
+        if is_http2:
+            remember_host(self._http2_hosts, origin)
+
+    def join_group(self, transfer: Transfer) -> None:
+        """Put a request in a group of its host, and set `is_waiting` if it must wait for the connection."""
+        host = transfer.host
+        number = 0
+        may_wait = monotonic() < transfer.wait_ends_at
+        origin = transfer.target.host, transfer.target.port
+        is_spread = origin in self._http2_hosts and not transfer.uses_http1
+        if is_spread:
+            avoided = () if may_wait else [group.number for group in host.groups.values() if group.opener]
+            number = choose_group(host.group_sizes, avoided)
+        group = transfer.group = host.groups.get(number) or host.groups.setdefault(number, Group(number))
+        host.group_sizes[number] += 1
+        host.active_requests += 1
+        host.body_bytes += len(transfer.request.body)
+        if not is_spread:
+            return
+        if group.opener is None:
+            if transfer.addresses:
+                group.opener = transfer
+        elif may_wait and not transfer.is_retry:  # A repeated request always opens its own connection.
+            self._start_waiting(transfer)
+
+    def _start_waiting(self, transfer: Transfer) -> None:
+        transfer.is_waiting = True
+        transfer.group.waiters[transfer] = None
+        if transfer.wait_ends_at == inf:
+            seconds = get_handshake_wait(transfer.request.connect_timeout, transfer.request.total_timeout)
+            transfer.wait_ends_at = monotonic() + seconds
+            self._wait_ends.add(transfer, transfer.wait_ends_at)
+
+    def note_connection(self, transfer: Transfer) -> None:
+        """Release the requests that wait for this one, which has a connection."""
+        if transfer.group.opener is transfer:
+            for waiter in transfer.group.waiters:
+                waiter.addresses = ()  # With a proxy, another first address would need another tunnel.
+            self._release_waiters(transfer.group)
+
+    def leave_group(self, transfer: Transfer) -> None:
+        """Take a request out of its group, and release the requests that wait for it."""
+        group = transfer.group
+        if group.opener is transfer:
+            self._release_waiters(group)
+        group.waiters.pop(transfer, None)
+        transfer.is_waiting = False
+        host = transfer.host
+        host.group_sizes[group.number] -= 1
+        host.active_requests -= 1
+        host.body_bytes -= len(transfer.request.body)
+
+    def _release_waiters(self, group: Group) -> None:
+        group.opener = None
+        for waiter in group.waiters:
+            self._wait_ends.add(waiter, 0.0)
+
+    def earliest(self) -> float:
+        """Return when the next wait ends, or infinity if there is none."""
+        return self._wait_ends.earliest()
+
+    def pop_released(self, now: float) -> Iterator[Transfer]:
+        """Yield the requests whose waits have ended. Each must leave its group, and join one again."""
+        return (transfer for transfer in self._wait_ends.pop_due(now) if transfer.is_waiting)

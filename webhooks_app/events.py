@@ -4,7 +4,7 @@ The outbox is a table that is written in the caller's transaction. After the com
 from that table and send them. A draft is an event that has been validated but not yet written.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime
 from functools import cache
@@ -37,6 +37,8 @@ Reference = str | int | UUID | Model
 Owner = tuple[str, str | int | UUID] | Model
 # With its UTC offset, a datetime can exceed the range that Python can read back from the database.
 _MAX_DATETIME = datetime.max.replace(tzinfo=UTC)
+# Functions that write the waiting events of a database. `connect` adds one, and cannot be imported here.
+before_emit: set[Callable[[str], None]] = set()
 
 
 def emit(
@@ -100,7 +102,9 @@ def emit(
         "environment": environment,
         "channels": channels,
     }
-    return record_drafts([prepare(values, using)], using)[0]
+    draft = prepare(values, using)
+    write_waiting_events(get_outbox_alias(using))
+    return record_drafts([draft], using)[0]
 
 
 _EMIT_ARGUMENTS = signature(emit).parameters.keys() - {"using"}
@@ -118,7 +122,10 @@ def emit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) 
             `/3/data/price`.
     """
     drafts = prepare_many(events, using)
-    return record_drafts(drafts, using) if drafts else []
+    if not drafts:
+        return []
+    write_waiting_events(get_outbox_alias(using))
+    return record_drafts(drafts, using)
 
 
 async def aemit(
@@ -194,6 +201,7 @@ def cancel_event(
     """
     alias = get_outbox_alias(using)
     key = build_event_key(event_id, tenant, environment)
+    write_waiting_events(alias)
     with open_cursor(alias) as tx:
         public_id, stored = resolve_ids(tx, [key])[key]
     if stored is None or not OutboxEntry.objects.using(alias).filter(event_id=public_id).exists():
@@ -206,6 +214,12 @@ def cancel_event(
             "tenant, environment and database as to emit().",
         )
     return request_cancellation(alias, public_id) is not None
+
+
+def write_waiting_events(alias: str) -> None:
+    """Write the model events that DEFER_MODEL_EVENTS has held back on a database."""
+    for write in before_emit:
+        write(alias)
 
 
 def prepare(values: Mapping[str, Any], using: str | None) -> Draft:

@@ -23,6 +23,7 @@ from .actions.python_caller import SYSTEM_ACTOR, Reference, resolve_id_argument
 from .actions.retention.erase import count_erasable, erase
 from .actions.retention.erase_events import withdraw_pending
 from .conf import current
+from .events import write_waiting_events
 from .exceptions import InvalidRequest, NotFound, PermissionDenied
 from .models import ApiKey, Endpoint, Job, TopicSubscription
 from .topics import subscriptions
@@ -62,6 +63,7 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
             delete endpoints.
     """
     tenant_id = _check_request(actor, tenant)
+    write_waiting_events(current().DATABASE)  # The erasure covers only the events that precede it.
     try:
         counts = _remove_access_and_endpoints(actor, tenant_id)
         job = erase(actor, tenant_id=tenant_id)

@@ -23,7 +23,7 @@ PRIVATE_MEMBERS = {
     "django.core.handlers.base.BaseHandler": "_non_atomic_requests",
     "django.db.backends.base.base.BaseDatabaseWrapper": "_cursor",
     "django.db.backends.base.schema.BaseDatabaseSchemaEditor": "_create_index_name",
-    "django.db.models.Model": "_save_table",
+    "django.db.models.Model": "_do_update _save_table",
     "django.db.models.QuerySet": "_db",
     "django.db.transaction.Atomic": "_from_testcase",
     "django.dispatch.Signal": "_live_receivers",

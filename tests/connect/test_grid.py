@@ -6,7 +6,7 @@
    relation is in `related`. `use_loaded_relations` keeps its meaning.
 3. Every other cell has the outcome that it had in 0.6.0.
 
-0.10.0 meets them, so each cell is also compared with that release.
+0.11.0 meets them, so each cell is also compared with that release.
 
 The tests run a sample. Set GRID=full to run every cell, which takes a few minutes.
 """
@@ -22,6 +22,7 @@ from tests.connect.grid.records import read_record, run_cells
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
+IS_FULL = os.environ.get("GRID") == "full"
 SAMPLE_SIZE = 800
 EMPTY = {"name": "new", "related": None}
 OLD_EMPTY = {"name": "old", "related": None}
@@ -49,7 +50,7 @@ REPORTED_FAULTS = {
 
 @pytest.fixture(scope="module")
 def outcomes():
-    if os.environ.get("GRID") == "full":
+    if IS_FULL:
         return run_cells(CELLS)
     return run_cells([*REPORTED_FAULTS, *random.Random(0).sample(CELLS, SAMPLE_SIZE)])
 
@@ -108,14 +109,23 @@ def test_reported_fault(outcomes, cell):
     assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
 
 
-def test_every_cell_has_the_outcome_of_0_10(outcomes):
-    record = read_record("0.10.0")
+def test_every_cell_has_the_outcome_of_0_11(outcomes):
+    record = read_record("0.11.0")
     assert {cell: outcome for cell, outcome in outcomes.items() if outcome != record[cell]} == {}
+
+
+def test_setting_acts_as_a_deferred_block(outcomes):
+    """An operation outside a transaction has the outcome that it has without the setting."""
+    cells = random.Random(0).sample(list(outcomes), len(outcomes) if IS_FULL else len(outcomes) // 4)
+    expected = outcomes | run_cells([cell for cell in cells if cell.caller != "autocommit"], deferral="block")
+    for cell, outcome in run_cells(cells, deferral="setting").items():
+        assert outcome == expected[cell], cell
+        assert outcome.error in (None, outcomes[cell].error), cell
 
 
 def test_suppression_removes_only_the_events_that_it_covers(outcomes):
     """Every fourth cell runs again with one kind of suppression."""
-    record = read_record("0.10.0")
+    record = read_record("0.11.0")
     plain_cells = random.Random(0).sample(list(outcomes), len(outcomes) // 4)
     cells = [cell._replace(suppression=kind) for cell, kind in zip(plain_cells, cycle(SUPPRESSIONS))]
     for cell, outcome in run_cells(cells).items():

@@ -291,7 +291,7 @@ def test_database_without_outbox_support_emits_after_commit(tags: list[Tag], mon
 
 @pytest.mark.parametrize(
     ("related", "message"),
-    [("lines", "must be a list"), (["line"], "no relation 'line'.*lines"), (["lines__name"], "Line has no")],
+    [("lines", "must be a list"), (["line"], "no relation 'line'.*lines"), (["lines__nam"], "Line has no")],
 )
 def test_invalid_related_argument(related: Any, message: str):
     with pytest.raises(ConfigurationError, match=message):

@@ -16,7 +16,7 @@ from tests.support.connect.models import Coupon, Gift, Line, Order, RushOrder, T
 from tests.support.pipeline.driving import in_threads
 from tests.support.pipeline.fixtures import until
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import defer_model_events, emit_model_events
+from webhooks_app import defer_model_events, emit, emit_model_events
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["until"]
@@ -28,7 +28,7 @@ def describe(order):
         "total": order.total,
         "coupon": order.coupon_id,
         "lines": sorted([line.pk, line.name] for line in order.lines.all()),
-        "tags": sorted(tag.pk for tag in order.tags.all()),
+        "tags": sorted([tag.pk, tag.name] for tag in order.tags.all()),
     }
 
 
@@ -40,7 +40,7 @@ def build_mirror():
     """Apply the events like a strict receiver, which rejects any event that is out of order."""
     mirror = {}
     sequences = Counter()
-    for body in OutboxEntry.objects.order_by("id").values_list("body", flat=True):
+    for body in OutboxEntry.objects.exclude(type="explicit").order_by("id").values_list("body", flat=True):
         event = json.loads(bytes(body))
         data = event["data"]
         key = data["id"]
@@ -55,8 +55,13 @@ def build_mirror():
     return mirror
 
 
-def connect_orders(**options):
-    connect(describe, related=["lines"], owner=lambda order: order, include_set_null=True, **options)
+@pytest.fixture(params=[False, True], ids=["immediate", "deferred"], autouse=True)
+def _both_settings(request, settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": request.param}
+
+
+def connect_orders(related=("lines",), **options):
+    connect(describe, related=related, owner=lambda order: order, include_set_null=True, **options)
 
 
 def read_database(condition=None):
@@ -74,6 +79,7 @@ class Program:
         self.random = random.Random(seed)
         self.depth = 0
         self.uses_bulk = True
+        self.renames_tags = False
 
     def pick(self, model):
         return self.random.choice([*model.objects.order_by("pk")] or [None])
@@ -109,10 +115,13 @@ class Program:
             lambda: tag.orders.add(order),
             tag.orders.clear,
             tag.delete,
+            transaction.atomic(lambda: emit("explicit", {})),
             coupon.delete,
             order.delete,
             Order.objects.filter(total=self.number()).delete,
         ]
+        if self.renames_tags:
+            writes.append(lambda: save(tag, name=str(self.number() % 2)))
         if self.uses_bulk:
             writes.append(lambda: self.update_in_bulk(order))
         if line:
@@ -131,7 +140,7 @@ class Program:
         order = Order.objects.filter(pk=instance.pk if is_order else instance.order_id).first()
         if order is None:
             return
-        writes = [lambda: save(order, total=self.number())]
+        writes = [lambda: save(order, total=self.number()), lambda: emit("explicit", {})]
         if signal is post_save and self.depth == 0:  # A row that is being deleted can get no new children.
             writes += [
                 lambda: order.lines.create(name="nested"),
@@ -172,10 +181,12 @@ def save(row, fields=None, **values):
     [{}, {"only_if_changed": True, "include_previous": True}, {"condition": is_public}],
     ids=["plain", "changes", "condition"],
 )
-def test_random_programs(tables, listen, options, seed):
+@pytest.mark.parametrize("related", [["lines"], ["lines__name", "tags__name"]], ids=["rows", "fields"])
+def test_random_programs(tables, listen, related, options, seed):
     program = Program(seed)
     program.uses_bulk = not options
-    connect_orders(**options)
+    program.renames_tags = "tags__name" in related
+    connect_orders(related, **options)
     for sender in (Order, RushOrder, Gift, Line):
         for signal in (pre_save, post_save, pre_delete, post_delete):
             if seed & 1:
@@ -185,7 +196,7 @@ def test_random_programs(tables, listen, options, seed):
     for _ in range(50):
         program.run()
         assert build_mirror() == read_database(options.get("condition"))
-    assert {event_type for event_type, _ in events()} == {"created", "updated", "deleted"}
+    assert {event_type for event_type, _ in events()} >= {"created", "updated", "deleted"}
 
 
 def is_waiting_for_a_lock():

@@ -11,6 +11,8 @@ these statements:
 5. Each operation gives the events and the exception that it gave on each release since 0.4.0, unless
    `differences.py` has a reason.
 
+The first four are also checked with DEFER_MODEL_EVENTS.
+
 To run some packages alone, use `python -m tests.ecosystem parler wagtail`. Add `--all` to try every
 combination in `project/variants.py`, which takes three times as long.
 

@@ -6,7 +6,7 @@ import sys
 from contextlib import nullcontext
 
 import pytest
-from django.contrib.auth.models import User
+from django.contrib.auth.models import User, update_last_login
 from django.core import serializers
 from django.db import transaction
 from django.db.models import Count
@@ -54,6 +54,7 @@ print(json.dumps([json.loads(bytes(entry.body)) for entry in OutboxEntry.objects
 def connected(shop, customer, run_example, start_app):
     """Connect the models, and subscribe the customer to their events."""
     run_example("howto/model-events.md", "# shop/serializers.py")
+    run_example("howto/model-events.md", "# settings.py")
     start_app(run_example("howto/model-events.md", "# shop/apps.py"))
     EndpointFactory(tenant_id=str(customer.pk), ordering="fifo")
 
@@ -72,7 +73,7 @@ def test_first_example_works_in_a_new_project(tmp_path):
         (event["type"], event["tenant_id"], event["sequence"], event["data"])
         for event in json.loads(result.stdout)
     ]
-    order = {"id": 1, "status": "open", "total": "5.00"}
+    order = {"id": 1, "status": "open", "total": "5.00", "email": ""}
     assert sent == [
         ("order.created", "7", 1, {**order, "lines": []}),
         ("order.updated", "7", 2, {**order, "lines": [1]}),
@@ -82,8 +83,26 @@ def test_first_example_works_in_a_new_project(tmp_path):
 
 def test_deferred_writes_emit_one_event(connected, run_example, customer, deliver):
     order = run_example("howto/model-events.md", "def place_order").place_order(customer, ["pen", "ink"])
-    [(name, data)] = deliver()
+    [(name, data), placed] = deliver()
     assert (name, data["id"], len(data["lines"])) == ("order.created", order.pk, 2)
+    assert placed == ("order.placed", {"id": order.pk})
+
+
+def test_new_address_updates_the_orders_but_a_login_does_not(connected, shop, customer, deliver):
+    shop.Order.objects.create(customer=customer)
+    deliver()
+    update_last_login(None, customer)
+    assert deliver() == []
+    customer.email = "new@example.com"
+    customer.save()
+    assert [(name, data["email"]) for name, data in deliver()] == [("order.updated", "new@example.com")]
+
+
+def test_closing_an_account_emits_one_event(connected, run_example, shop, customer):
+    shop.Order.objects.bulk_create(shop.Order(customer=customer) for _ in range(3))
+    expected = [("account.closed", {"customer_id": customer.pk})]
+    run_example("howto/model-events.md", "def close_account").close_account(customer)
+    assert (shop.Order.objects.count(), events()) == (0, expected)
 
 
 def test_bulk_update_emits_for_the_changed_rows(connected, run_example, shop, customer, deliver):
@@ -91,8 +110,8 @@ def test_bulk_update_emits_for_the_changed_rows(connected, run_example, shop, cu
     shop.Order.objects.create(customer=customer, status="paid")
     deliver()
     run_example("howto/model-events.md", "def expire_open_orders").expire_open_orders()
-    assert deliver() == [
-        ("order.updated", {"id": order.pk, "status": "expired", "total": "0.00", "lines": []})
+    assert [(name, data["id"], data["status"]) for name, data in deliver()] == [
+        ("order.updated", order.pk, "expired")
     ]
 
 
@@ -117,7 +136,8 @@ def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, de
 
 
 @pytest.mark.parametrize(("block", "expected"), [(transaction.atomic, [1, 2, 2]), (defer_model_events, [2])])
-def test_lines_that_save_their_order(connected, shop, customer, deliver, block, expected):
+def test_lines_that_save_their_order(connected, shop, customer, deliver, settings, block, expected):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": False}
     with block():
         order = shop.Order.objects.create(customer=customer)
         for sku in ("pen", "ink"):

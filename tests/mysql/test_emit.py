@@ -1,5 +1,6 @@
 """Emitting in a MySQL transaction: rollbacks, crashes and concurrent commits."""
 
+import json
 import threading
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -207,6 +208,33 @@ def test_large_batch():
     with atomic():
         assert [ref.sequence for ref in emit_many(items)] == [1] * 1100 + [2] * 1100
         assert not any(ref.created for ref in emit_many(items))
+
+
+@pytest.mark.parametrize("has_outbox", [True, False])
+@pytest.mark.parametrize("options", [{}, {"condition": bool}], ids=["plain", "condition"])
+def test_deferred_transaction_emits_one_event(configure, has_outbox, options):
+    configure(DEFER_MODEL_EVENTS=True)
+    if not has_outbox:
+        configure(OUTBOX_DATABASES=["default"], EMIT_DATABASE="default")
+    connect_model(
+        Order,
+        events={"created": "order.created", "updated": "order.updated"},
+        serializer=lambda order: [order.name, order.lines.count()],
+        related=["lines__name"],
+        **options,
+    )
+    with atomic():
+        order = orders.create(name="new")
+        with suppress(KeyError), atomic():
+            order.lines.create()
+            raise KeyError
+        line = order.lines.create()
+        order.name = "placed"
+        order.save()
+    line.save()
+    (entry,) = OutboxEntry.objects.using(SHOP if has_outbox else "default").all()
+    assert (entry.type, json.loads(bytes(entry.body))["data"]) == ("order.created", ["placed", 1])
+    order.delete()
 
 
 def test_connected_model_emits_in_its_transaction(receiver):

@@ -80,6 +80,7 @@ class Settings:
     REQUIRE_ATOMIC: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     REQUIRE_TENANT: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     IMPLICIT_MODEL_EVENTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
+    DEFER_MODEL_EVENTS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     SUBJECTS_AS_OWNERS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.label))

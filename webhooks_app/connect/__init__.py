@@ -22,10 +22,11 @@ from ..core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_
 from ..event_types.connected import describe_by_field_names, is_generated_type, register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError
-from . import receivers, relations
+from . import atomic, receivers, relations
 from .arguments import EmitArguments, Value
 from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
+from .related_paths import build_watches
 from .serializers import (
     SerializerContext,
     adapt_pydantic_schema,
@@ -73,7 +74,8 @@ def connect_model(
         serializer: A DRF serializer class, a Pydantic or django-ninja schema, or a function that takes the
             instance and returns the data.
         related: Accessor names of relations whose rows are part of the data, such as "lines" or
-            "lines__options". A change to such a row counts as an update.
+            "lines__options". A change to such a row counts as an update. If a path ends at a field, as in
+            "customer__email", a save counts only if it changes a named field or the relation itself.
         context: The context of a DRF serializer, or a function that takes the instance and returns it. By
             default, a serializer that fails without a context gets a request for SITE_URL.
         absolute_urls: Whether a DRF serializer always gets that request, so that file URLs are absolute.
@@ -108,7 +110,7 @@ def connect_model(
             f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=2
         )
         return
-    watches = relations.build_watches(model, related)
+    watches = build_watches(model, related)
     if existing := _connected.get(model):
         if (existing.events, existing.related) != (events, frozenset(related)):
             raise ConfigurationError(
@@ -142,6 +144,7 @@ def connect_model(
     )
     _register_types(binding, is_requested=register_types)
     _connected[model] = binding
+    atomic.install()
     receivers.watch_model(binding)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
         register = partial(receivers.watch_relations, binding)

@@ -1,36 +1,82 @@
 """Find the connected rows that a write to a related row affects, and record their changes."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
+from uuid import UUID
 
-from django.db.models import Model, Q
+from django.db import connections
+from django.db.models import Manager, Model, Q
 
 from . import changes
 from .bindings import UPDATED, Binding
-from .instances import lock_row
+from .instances import lock_row, read_fields
 from .recording import Change, prepare_change
-from .relations import RowWatch, Watch
+from .relations import RowWatch, Watch, get_concrete_model
 from .saves import postpone
 
+# The values of some of a related row's fields.
+Values = Mapping[Any, Any]
 
-def lock_and_find_affected(watches: list[tuple[Binding, Watch]], instance: Model, using: str) -> list[Change]:
-    """Return a change for each connected row that `instance` is related to before it is written.
 
-    `instance` is locked first, so that no other transaction can move it. Connected rows are locked after it,
-    which is also the order in a transaction that starts with `select_for_update()` on `instance`.
+def lock_and_read(
+    watches: list[tuple[Binding, Watch]], instance: Model, using: str, compared: frozenset[Any] = frozenset()
+) -> Values | None:
+    """Lock a related row, and return its direct keys and `compared` fields. Return None if it is not stored.
+
+    The lock keeps other transactions from moving the row. Connected rows are locked after it, which is also
+    the order in a transaction that starts with `select_for_update()` on the related row.
     """
-    for model in {
-        watch.model for binding, watch in watches if watch.includes_saves and binding.reacts_to(UPDATED)
-    }:
-        if (pk := getattr(instance, model._meta.pk.attname)) is not None:
+    if not watches:
+        return {}
+    model = watches[0][1].model
+    pk = get_related_pk(model, instance)
+    if pk is None:
+        return None
+    needs_lock = any(watch.includes_saves and binding.reacts_to(UPDATED) for binding, watch in watches)
+    fields = compared | {key for binding, watch in watches if (key := get_direct_key(binding, watch))}
+    if not fields:
+        if needs_lock:
             lock_row(model, pk, using)
-    return find_affected(watches, instance, using)
+        return {}
+    # MySQL needs the lock only for a comparison, which would otherwise miss a concurrent change.
+    can_lock = bool(compared) or connections[using].features.has_select_for_no_key_update
+    return read_fields(model, pk, fields, using, lock=needs_lock and can_lock)
 
 
-def find_affected(watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str) -> list[Change]:
+def get_related_pk(model: type[Model], instance: Model) -> Any:
+    """Return the primary key that `instance` has in the table of `model`."""
+    return getattr(instance, model._meta.pk.attname)
+
+
+def get_direct_key(binding: Binding, watch: Watch) -> Any:
+    """Return the foreign key whose value is always the primary key of a connected row, if there is one."""
+    key = watch.direct_key
+    if key is None or not key.db_constraint or not key.target_field.primary_key:
+        return None
+    # A proxy, a child model or a project's base manager can have only some of the rows that the key names.
+    has_all_rows = get_concrete_model(key.related_model) is binding.model and all(
+        type(model._base_manager) is Manager for model in (binding.model, watch.model)
+    )
+    return key if has_all_rows else None
+
+
+def is_exact_key(value: object) -> bool:
+    """Return False for a value such as text, which the database can consider equal to another spelling."""
+    return type(value) in (int, UUID)
+
+
+def find_affected(
+    watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str, stored: Values | None = None
+) -> list[Change]:
+    """Return a change for each connected row that `instance` is related to. `stored` can save the query."""
     found: list[Change] = []
     for binding, watch in watches:
-        if (pk := getattr(instance, watch.model._meta.pk.attname)) is not None:
+        if (pk := get_related_pk(watch.model, instance)) is None:
+            continue
+        key = get_direct_key(binding, watch)
+        if key and stored and key in stored and (stored[key] is None or is_exact_key(stored[key])):
+            found += [] if stored[key] is None else [build_change(binding, watch, stored[key])]
+        else:
             found += find_changes(binding, watch, watch.build_affected_filter(pk), using)
     return found
 

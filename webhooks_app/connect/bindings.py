@@ -126,4 +126,13 @@ def get_watches(model: type[Model]) -> list[tuple[Binding, Watch]]:
         for watch in binding.watches
         if watch.model is model and not binding.is_suppressed
     ]
-    return sorted(pairs, key=lambda pair: (pair[0].model._meta.proxy, -len(pair[0].model.__mro__)))
+    return sorted(pairs, key=lambda pair: _get_precedence(pair[0]))
+
+
+def rank_bindings() -> dict[Binding, int]:
+    """Return the position of each binding in the order of `get_watches()`, in which rows are locked."""
+    return {binding: rank for rank, binding in enumerate(sorted(registry.values(), key=_get_precedence))}
+
+
+def _get_precedence(binding: Binding) -> tuple[bool, int]:
+    return binding.model._meta.proxy, -len(binding.model.__mro__)

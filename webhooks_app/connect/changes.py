@@ -6,26 +6,44 @@ A rollback to a savepoint also restores the queue.
 """
 
 from collections.abc import Hashable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from itertools import takewhile
-from typing import Any
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
-from .bindings import CREATED, Binding
-from .history import TransactionHistory, finally_unless_rolled_back
-from .recording import Change, record_change
+from .bindings import CREATED, UPDATED, Binding, rank_bindings
+from .history import (
+    TransactionHistory,
+    defers_every_transaction,
+    finally_unless_rolled_back,
+    is_in_transaction,
+    simulate_transaction,
+)
+from .instances import lock_row
+from .recording import Change, has_open_event, record_change
 from .relations import get_concrete_model
 from .schemas import activate_tenant, get_active_tenant, get_schema
 
+
+class _Row(NamedTuple):
+    """A connected row. `schema` is its schema in django-tenants, if it has one."""
+
+    binding: Binding
+    pk: Any
+    schema: str | None
+
+
+# The row of each deferred change, in order, with the tenant that django-tenants had activated for it.
+DeferredChanges = list[tuple[_Row, Any]]
 # None marks the point up to which a row's changes have been recorded.
 _queues: TransactionHistory[Change | None] = TransactionHistory()
-# The changed rows in the order of their first change, each with the tenant that was active for its last.
-_DeferredRows = dict[tuple[Binding, Any, str | None], Any]
-# The rows of each connection that is in a `defer_model_events()` block.
-_deferred: ContextVar[dict[Any, _DeferredRows] | None] = ContextVar("webhooks_deferred", default=None)
+# The changes of each connection that is in a deferred block.
+_deferred: WeakKeyDictionary[Any, DeferredChanges] = WeakKeyDictionary()
+# The number of those changes that `flush_waiting()` has handled.
+_flushed_counts: TransactionHistory[int] = TransactionHistory()
 
 
 @contextmanager
@@ -52,63 +70,148 @@ def defer(using: str) -> Iterator[None]:
     if is_deferring(using):
         yield
         return
-    rows: _DeferredRows = {}
-
-    def record_rows() -> None:
-        if not transaction.get_rollback(using):
-            for (binding, pk, _), tenant in rows.items():
-                with activate_tenant(tenant, using):
-                    _record_all(_merge_saves(_take(binding, pk, using)), using)
-
-    token = _deferred.set({**(_deferred.get() or {}), connections[using]: rows})
-    with finally_unless_rolled_back(using, record_rows):
+    deferred = start_deferring(using)
+    with finally_unless_rolled_back(using, lambda: record_deferred(deferred, using)):
         try:
             yield
         finally:
-            _deferred.reset(token)
+            stop_deferring(using)
 
 
-def _get_deferred_rows(using: str) -> _DeferredRows | None:
-    deferred = _deferred.get()
-    return deferred.get(connections[using]) if deferred else None
+def start_deferring(using: str) -> DeferredChanges:
+    """Keep changes in the queue. The caller must pass the result to `record_deferred()` before the commit."""
+    deferred = _deferred[connections[using]] = []
+    return deferred
+
+
+def stop_deferring(using: str) -> None:
+    """Record further changes immediately."""
+    _deferred.pop(connections[using], None)
+
+
+def is_deferring(using: str) -> bool:
+    """Return whether the caller is inside a deferred block."""
+    return connections[using] in _deferred
+
+
+def ensure_transaction(using: str) -> AbstractContextManager[Any]:
+    """Return a context manager inside which there is a transaction. It creates no savepoint."""
+    if is_in_transaction(using):
+        return nullcontext()
+    if connections[using].in_atomic_block:
+        return _simulate_atomic_block(using)
+    return transaction.atomic(using=using)
+
+
+@contextmanager
+def _simulate_atomic_block(using: str) -> Iterator[None]:
+    with simulate_transaction(using), defer(using) if defers_every_transaction() else nullcontext():
+        yield
 
 
 def enqueue(change: Change, using: str) -> None:
     """Queue a change. The caller must call `flush()` for its row in the same transaction."""
-    _queues.add(using, _build_key(change.binding, change.pk, using), change)
-    if (rows := _get_deferred_rows(using)) is not None:
-        schema = get_schema(change.binding.model, using)
-        rows[change.binding, change.pk, schema] = get_active_tenant(using)
+    row = _identify(change.binding, change.pk, using)
+    _queues.add(using, _build_key(row), change)
+    if (deferred := _deferred.get(connections[using])) is not None:
+        deferred.append((row, get_active_tenant(using)))
 
 
-def is_deferring(using: str) -> bool:
-    """Return whether the caller is inside `defer_model_events()`."""
-    return _get_deferred_rows(using) is not None
+def is_waiting(binding: Binding, pk: Any, using: str) -> bool:
+    """Return whether a row has a change in the queue."""
+    return next(_queues.newest_first(using, _build_key(_identify(binding, pk, using))), None) is not None
 
 
 def flush(binding: Binding, pk: Any, using: str) -> bool:
     """Record the queued changes of a row, unless they are deferred. Return whether any were recorded."""
-    changes = [] if is_deferring(using) else _take(binding, pk, using)
+    changes = [] if is_deferring(using) else _take(_identify(binding, pk, using), using)
     _record_all(changes, using)
     return bool(changes)
 
 
-def flush_before_deletion(binding: Binding, pk: Any, using: str) -> None:
-    """Record the queued changes of a row that is about to be deleted, even if they are deferred."""
-    changes = _take(binding, pk, using)
+def flush_now(binding: Binding, pk: Any, using: str) -> None:
+    """Record the queued changes of a row whose state is about to be lost, even if they are deferred."""
+    changes = _take(_identify(binding, pk, using), using)
     _record_all(_merge_saves(changes) if is_deferring(using) else changes, using)
 
 
-def _build_key(binding: Binding, pk: Any, using: str) -> Hashable:
-    return get_concrete_model(binding.model), pk, get_schema(binding.model, using)
+def flush_waiting(using: str) -> None:
+    """Write the events that the deferred changes need so far, so that they precede the next event.
+
+    Changes that only update an event keep waiting, because that event already has its place.
+    """
+    deferred = _deferred.get(connections[using], [])
+    start = next(_flushed_counts.newest_first(using, None), 0) if deferred else 0
+    if start == len(deferred):
+        return
+    _flushed_counts.add(using, None, len(deferred))  # A serializer can call `emit()` too.
+    try:
+        record_deferred(deferred[start:], using, keeps_amendments=True)
+    except Exception:
+        _flushed_counts.add(using, None, start)
+        raise
 
 
-def _take(binding: Binding, pk: Any, using: str) -> list[Change]:
-    key = _build_key(binding, pk, using)
-    changes = [change for change in takewhile(bool, _queues.newest_first(using, key)) if change]
-    if changes:
-        _queues.add(using, key, None)
+def record_deferred(deferred: DeferredChanges, using: str, *, keeps_amendments: bool = False) -> None:
+    """Record the queued changes of each row once, in the order in which the rows first changed."""
+    if not deferred or transaction.get_rollback(using):
+        return
+    tenants = dict(deferred)
+    locked = _lock_in_fixed_order(tenants, using)
+    for row, tenant in tenants.items():
+        with activate_tenant(tenant, using):
+            if keeps_amendments and _needs_only_amendment(row, using):
+                continue
+            changes = _take(row, using)
+            try:
+                _record_all(_merge_saves(changes), using, is_locked=row in locked)
+            except Exception:
+                # The project can catch the error and commit, which must not lose the event.
+                for change in changes:
+                    _queues.add(using, _build_key(row), change)
+                raise
+
+
+def _lock_in_fixed_order(tenants: dict[_Row, Any], using: str) -> set[_Row]:
+    """Lock the rows of which only relations have changed. A save has locked its own row."""
+    rows = [row for row in tenants if row.binding.reacts_to(UPDATED) and _has_only_indirect(row, using)]
+    ranks = rank_bindings() if rows else {}
+    locked = set()
+    for row in sorted(rows, key=lambda row: (ranks[row.binding], row.schema or "", row.pk)):
+        with activate_tenant(tenants[row], using):
+            if not has_open_event(row.binding, row.pk, using):
+                lock_row(row.binding.model, row.pk, using)
+                locked.add(row)
+    return locked
+
+
+def _needs_only_amendment(row: _Row, using: str) -> bool:
+    return _has_only_indirect(row, using) and has_open_event(row.binding, row.pk, using)
+
+
+def _has_only_indirect(row: _Row, using: str) -> bool:
+    changes = _list_queued(row, using)
+    return bool(changes) and all(change.is_indirect for change in changes)
+
+
+def _identify(binding: Binding, pk: Any, using: str) -> _Row:
+    return _Row(binding, pk, get_schema(binding.model, using))
+
+
+def _build_key(row: _Row) -> Hashable:
+    return get_concrete_model(row.binding.model), row.pk, row.schema
+
+
+def _list_queued(row: _Row, using: str) -> list[Change]:
+    changes = [change for change in takewhile(bool, _queues.newest_first(using, _build_key(row))) if change]
     return changes[::-1]
+
+
+def _take(row: _Row, using: str) -> list[Change]:
+    changes = _list_queued(row, using)
+    if changes:
+        _queues.add(using, _build_key(row), None)
+    return changes
 
 
 def _merge_saves(changes: list[Change]) -> list[Change]:
@@ -124,13 +227,15 @@ def _merge_saves(changes: list[Change]) -> list[Change]:
     return [*saves.values(), *(change for change in changes if change.is_indirect)]
 
 
-def _record_all(changes: list[Change], using: str) -> None:
-    """Record the saves in order, and then the indirect changes, which all need the same single update."""
+def _record_all(changes: list[Change], using: str, *, is_locked: bool = False) -> None:
+    """Record the saves in order, and then the indirect changes, unless a save's event has included them."""
     indirect: dict[Binding, Change] = {}
+    is_written: dict[Binding, bool] = {}
     for change in changes:
         if not change.is_indirect:
-            record_change(change, using)
+            is_written[change.binding] = record_change(change, using)
         elif change.binding not in indirect or not change.is_recheck:
             indirect[change.binding] = change
-    for change in indirect.values():
-        record_change(change, using)
+    for binding, change in indirect.items():
+        if not is_written.get(binding):
+            record_change(change, using, is_locked=is_locked)

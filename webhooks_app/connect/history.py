@@ -5,37 +5,85 @@ Each value is therefore paired with a callback. The value is valid while the cal
 """
 
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
 from django.db import connections, transaction
 
+from .. import conf
+
 T = TypeVar("T")
-# The connections that are inside `_simulate_transaction()`, each with a value that identifies the call.
+# The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
 _simulated: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
 
 
-@dataclass(frozen=True)
-class _Entry(Generic[T]):
-    value: T
+class _EarlierSavepoints(set[str]):
+    """The savepoints whose rollback discards a callback: all that were created before it.
+
+    Django lists only those of atomic blocks. After a direct call of `savepoint_rollback()`, a waiting save
+    would then emit although it was undone, and an event that `emit()` has written early would be lost.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection.savepoint_ids)
+        self._count: int = connection.savepoint_state
+
+    def __contains__(self, savepoint_id: object) -> bool:
+        number = str(savepoint_id).rpartition("_x")[2]
+        return int(number) <= self._count if number.isdecimal() else super().__contains__(savepoint_id)
+
+
+@dataclass(frozen=True, slots=True)
+class _Marker:
+    """A registered callback. The values that are added before the next savepoint share it."""
+
     callback: Callable[[], None]
     # The position of the callback in `connection.run_on_commit`. The position never changes, because a
-    # rollback removes callbacks only from the end of that list.
+    # rollback that removes an earlier callback also removes this one.
     index: int
+    savepoint_count: int
 
     def is_rolled_back(self, connection: Any) -> bool:
-        registered = connection.run_on_commit[self.index : self.index + 1]
-        return not any(callback is self.callback for _, callback, *_ in registered)
+        registered = connection.run_on_commit
+        return self.index >= len(registered) or registered[self.index][1] is not self.callback
+
+    def is_current(self, connection: Any) -> bool:
+        return self.savepoint_count == connection.savepoint_state and not self.is_rolled_back(connection)
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class _State(Generic[T]):
     """The values of one transaction. `block` is the result of `_identify_outermost_block()`."""
 
     block: object
-    entries: dict[Hashable, list[_Entry[T]]] = field(default_factory=dict)
+    entries: dict[Hashable, list[tuple[T, _Marker]]] = field(default_factory=dict)
+    marker: _Marker | None = None
+
+    def get_marker(self, connection: Any) -> _Marker:
+        """Return a marker that is rolled back together with a write that is made now."""
+        marker = self.marker
+        if marker and marker.is_current(connection):
+            return marker
+        using = connection.alias
+
+        def release_values() -> None:
+            if not is_in_transaction(using):  # A test can run the callbacks before its block ends.
+                self.entries.clear()
+
+        self.marker = _Marker(release_values, len(connection.run_on_commit), connection.savepoint_state)
+        connection.on_commit(release_values)
+        if defers_every_transaction():
+            connection.run_on_commit[-1] = (_EarlierSavepoints(connection), *connection.run_on_commit[-1][1:])
+        return self.marker
+
+    def list_entries(self, connection: Any, key: Hashable) -> list[tuple[T, _Marker]]:
+        """Return the entries of `key`, after removing the newest ones if they were rolled back."""
+        entries = self.entries.get(key, [])
+        while entries and entries[-1][1].is_rolled_back(connection):
+            entries.pop()
+        return entries
 
 
 class TransactionHistory(Generic[T]):
@@ -48,38 +96,35 @@ class TransactionHistory(Generic[T]):
         """Append a value. Outside a transaction, this has no effect."""
         connection = connections[using]
         if state := self._get_state(connection):
-            entry = _Entry(value, lambda: state.entries.clear(), len(connection.run_on_commit))
-            state.entries.setdefault(key, []).append(entry)
-            connection.on_commit(entry.callback)
+            entries = state.entries[key] = state.list_entries(connection, key)
+            entries.append((value, state.get_marker(connection)))
 
     def newest_first(self, using: str, key: Hashable) -> Iterator[T]:
         """Return the values of `key` that have not been rolled back."""
         connection = connections[using]
         state = self._get_state(connection)
-        entries = state.entries.get(key, []) if state else []
-        return (entry.value for entry in reversed(entries) if not entry.is_rolled_back(connection))
+        entries = state.list_entries(connection, key) if state else []
+        return (value for value, _ in reversed(entries))
 
     def _get_state(self, connection: Any) -> _State[T] | None:
         block = _identify_outermost_block(connection)
         if block is None:
             return None
-        if connection not in self._states or self._states[connection].block != block:
-            self._states[connection] = _State(block)
-        return self._states[connection]
+        state = self._states.get(connection)
+        if state is None or state.block != block:
+            state = self._states[connection] = _State(block)
+        return state
+
+
+def defers_every_transaction() -> bool:
+    """Return the setting DEFER_MODEL_EVENTS. A mistake in another setting must not fail every transaction."""
+    settings, _ = conf.load()
+    return settings.DEFER_MODEL_EVENTS
 
 
 def is_in_transaction(using: str) -> bool:
     """Return whether a history would keep a value that is added now."""
     return _identify_outermost_block(connections[using]) is not None
-
-
-def ensure_transaction(using: str) -> AbstractContextManager[Any]:
-    """Return a context manager inside which there is a transaction. It creates no savepoint."""
-    if is_in_transaction(using):
-        return nullcontext()
-    if connections[using].in_atomic_block:
-        return _simulate_transaction(using)
-    return transaction.atomic(using=using)
 
 
 @contextmanager
@@ -96,7 +141,7 @@ def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterat
 
 
 @contextmanager
-def _simulate_transaction(using: str) -> Iterator[None]:
+def simulate_transaction(using: str) -> Iterator[None]:
     """Keep values for the duration of a block that, in a `TestCase`, has no transaction of its own."""
     connection = connections[using]
     _simulated[connection] = object()

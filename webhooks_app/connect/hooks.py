@@ -11,6 +11,7 @@ from django.dispatch import receiver
 from ..pipeline.emitting.sequences import with_subclasses
 
 _listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
+_own_receivers: list[Callable[..., None]] = []
 _wrapped_methods: set[tuple[type[Model], str]] = set()
 
 
@@ -21,6 +22,8 @@ def listen(model: type[Model], signal: ModelSignal, function: Callable[..., None
     before it deletes them, instead of using its fast delete.
     """
     _listeners.append((model, signal, function))
+    if function not in _own_receivers:
+        _own_receivers.append(function)
     for sender in with_subclasses(model):
         signal.connect(function, sender=sender)
 
@@ -56,6 +59,11 @@ def list_receivers(signal: ModelSignal, sender: type[Model]) -> list[Callable[..
     """Return the receivers of a signal in the order in which Django calls them."""
     synchronous, asynchronous = signal._live_receivers(sender)
     return [*synchronous, *asynchronous]
+
+
+def has_other_receivers(signal: ModelSignal, sender: type[Model]) -> bool:
+    """Return whether a signal also runs code that `listen()` has not connected, and that can write rows."""
+    return any(function not in _own_receivers for function in list_receivers(signal, sender))
 
 
 def run_last(signal: ModelSignal, sender: type[Model], function: Callable[..., None]) -> None:

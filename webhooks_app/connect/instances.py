@@ -4,6 +4,7 @@ Every save reads its row. Building a queryset for that makes a plain save about 
 statement is compiled once where that gives the same result.
 """
 
+from collections.abc import Collection
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -46,6 +47,18 @@ def lock_row(model: type[Model], pk: Any, using: str) -> None:
     if connections[using].features.has_select_for_no_key_update:
         rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk=pk).order_by()
         list(rows.select_for_update(no_key=True).values_list("pk"))
+
+
+def read_fields(
+    model: type[Model], pk: Any, fields: Collection[Any], using: str, *, lock: bool
+) -> dict[Any, Any] | None:
+    """Return the stored value of each field, or None if the row does not exist."""
+    rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk=pk).order_by()
+    if lock:
+        rows = rows.select_for_update(no_key=connections[using].features.has_select_for_no_key_update)
+    for values in rows.values_list(*(field.attname for field in fields)):
+        return dict(zip(fields, values, strict=True))
+    return None
 
 
 def _has_fixed_statement(model: type[Model]) -> bool:

@@ -6,10 +6,9 @@ from typing import Any, Final
 from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed
 
-from . import hooks
+from . import changes, hooks
 from .affected import build_change, find_changes, prepare_changes, record_changes
 from .bindings import Binding, get_bindings, get_watches
-from .history import ensure_transaction
 from .instances import get_database
 from .recording import Change
 from .relations import LinkWatch
@@ -36,7 +35,7 @@ def on_m2m_changed(sender: type[Model], instance: Model, action: str, **details:
     if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
         return
     # Django's managers send this signal inside a transaction, but third-party managers may not.
-    with ensure_transaction(using):
+    with changes.ensure_transaction(using):
         state_key = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
         if action in ("post_remove", "post_clear"):
             record_changes(state.pop(state_key, ()), using)

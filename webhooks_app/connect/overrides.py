@@ -15,7 +15,6 @@ from django.db.models import Model
 
 from . import changes
 from .attributes import has_related_rows_in_memory
-from .history import ensure_transaction
 
 
 class _Call(NamedTuple):
@@ -55,6 +54,11 @@ def defer_until_save_returns(instance: Model, using: str) -> None:
         # A block that `save()` has opened itself would end before ours.
         is_same_block = call.depths.get(using, 0) == len(connections[using].atomic_blocks)
         if call.instance is instance and is_same_block and has_related_rows_in_memory(instance):
-            call.stack.enter_context(ensure_transaction(using))
+            call.stack.enter_context(changes.ensure_transaction(using))
             call.stack.enter_context(changes.defer(using))
             return
+
+
+def is_storing_related_rows() -> bool:
+    """Return whether a `save()` is in progress whose row is incomplete until it returns."""
+    return any(has_related_rows_in_memory(call.instance) for call in _calls.get())

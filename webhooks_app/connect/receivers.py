@@ -12,7 +12,8 @@ from . import hooks
 from .bindings import CREATED, UPDATED, Binding
 from .deletion_receivers import on_post_delete, on_pre_delete, on_related_post_delete, on_related_pre_delete
 from .link_receivers import mark_fixture, on_m2m_changed
-from .relations import LinkWatch, Watch, get_concrete_model
+from .related_saves import around_update
+from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
 from .save_receivers import around_overridden_save, around_write
 from .saves import around_table_write, on_post_save
 
@@ -38,6 +39,8 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
             hooks.listen(watch.field.model, pre_save, mark_fixture)
         if watch.includes_saves:
             _wrap_saves(watch.model)
+        if isinstance(watch, RowWatch) and watch.keys:
+            hooks.wrap(watch.model, "_do_update", around_update)
         if watch.model._meta.auto_created:
             # Admin inlines delete these links directly, and Django sends no signals for them.
             hooks.wrap(watch.model, "delete", around_write)

@@ -1,7 +1,8 @@
 """Write the events of connected rows, and keep them current until their transaction commits.
 
-Django has no hook before a commit. An event is therefore written when its row is saved, and its data is
-replaced whenever a relation changes later in the same transaction. Workers see only the final version.
+Django has no hook before a commit. Unless it is deferred, an event is therefore written when its row is
+saved, and its data is replaced whenever a relation changes later in the same transaction. Workers see only
+the final version.
 
 An event is written only while its row is locked, so concurrent transactions write a row's events in the order
 of their commits.
@@ -173,44 +174,58 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
         _remember(_Entry(binding, pk, snapshot), using)
 
 
-def record_change(change: Change, using: str) -> None:
-    """Emit or update the event for a change.
+def has_open_event(binding: Binding, pk: Any, using: str) -> bool:
+    """Return whether the row has an event in this transaction that a relation change would update."""
+    last = _find_last_entry(binding, pk, using, any_table=True)
+    return last is not None and last.event_id is not None
+
+
+def is_being_deleted(binding: Binding, pk: Any, using: str) -> bool:
+    """Return whether a `delete()` call that is in progress removes the row."""
+    last = _find_last_entry(binding, pk, using, any_table=True)
+    return last is not None and last.is_deleting
+
+
+def record_change(change: Change, using: str, *, is_locked: bool = False) -> bool:
+    """Emit or update the event for a change. Return whether a new event shows the stored row.
 
     A project does not expect its serializer to run for a change that it did not list in `related`, for
     example halfway through `set()`. An error from the serializer does not make such a change fail. The error
     is logged on commit, unless the row was serialized successfully later in the transaction.
     """
     try:
-        _record_change(change, using)
+        return _record_change(change, using, is_locked=is_locked)
     except Exception as error:
         if change.tolerated_as is None or isinstance(error, DatabaseError | InterfaceError):
             raise
         failure = _Failure(change, error)
         _failures.add(using, change.binding.identify_row(change.pk, using), failure)
         transaction.on_commit(failure.report, using=using)
+        return False
 
 
-def _record_change(change: Change, using: str) -> None:
+def _record_change(change: Change, using: str, *, is_locked: bool) -> bool:
     binding = change.binding
     last = _find_last_entry(binding, change.pk, using, any_table=change.is_indirect)
     if last and last.is_deleting:
         if change.action != CREATED:
-            return
+            return False
         _finish_deletion(last, using)  # A `post_delete` receiver has inserted the row again.
     if change.is_indirect and last and last.type and _amend_event(last, using):
-        return
+        return False
     if change.is_recheck and not _needs_recheck(binding, last):
-        return
+        return False
     if not binding.reacts_to(change.action):
-        return
+        return False
     if change.is_indirect and last and last.snapshot.awaits_object:
         # The row's own save could not emit its event yet, so this change completes that save.
         change = replace(change, is_indirect=False, instance=None, attributes=last.attributes)
-    row = load_row(binding.model, change.pk, using, lock=change.is_indirect)
-    if row is not None:
-        known = last.snapshot if last and binding.compares_states else None
-        before = EXCLUDED if change.action == CREATED else known
-        _write_transition(change, row, before, using)
+    row = load_row(binding.model, change.pk, using, lock=change.is_indirect and not is_locked)
+    if row is None:
+        return False
+    known = last.snapshot if last and binding.compares_states else None
+    before = EXCLUDED if change.action == CREATED else known
+    return _write_transition(change, row, before, using)
 
 
 def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
@@ -220,8 +235,11 @@ def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
     return binding.compares_states if last.type is None else last.event_id is not None
 
 
-def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> None:
-    """Write the event that takes receivers from `before`, which is None if unknown, to the stored row."""
+def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> bool:
+    """Write the event that takes receivers from `before`, which is None if unknown, to the stored row.
+
+    Return whether there is now a new event with the row's data. One with a used `event_id` is discarded.
+    """
     binding = change.binding
     is_new = before is not None and not before.is_included
     action = CREATED if is_new and CREATED in binding.events else change.action
@@ -236,11 +254,11 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
     if snapshot.draft is not None:
         if not change.is_explicit and is_unchanged(binding, before, snapshot):
-            return
+            return False
         entry.type = event_type
         _write_event(entry, with_previous_values(binding, snapshot.draft, before, snapshot), using)
     elif snapshot.is_included and old_draft is not None:
-        return  # No event was due, so receivers still have the earlier state.
+        return False  # No event was due, so receivers still have the earlier state.
     elif old_draft is not None and DELETED in binding.events:
         # The row no longer meets the condition, so the event has the last data that did.
         draft = replace(old_draft, type=binding.events[DELETED], event_id=None, occurred_at=timezone.now())
@@ -250,6 +268,7 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
         entry.snapshot = Snapshot(is_included=True)  # A long transaction must not accumulate all its data.
     if binding.compares_states or binding.watches or not change.is_final:
         _remember(entry, using)
+    return entry.event_id is not None or (entry.type is not None and _writes_after_commit(using))
 
 
 def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashable) -> None:

@@ -1,14 +1,12 @@
 """Describe the relations of a connected model, and find the rows that a related change affects."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 
 from django.db import models
-from django.db.models import ForeignKey, ForeignObjectRel, ManyToManyField, ManyToOneRel, Model, Q
+from django.db.models import ForeignKey, ManyToManyField, Model, Q
 from django.db.models.fields.related import lazy_related_operation
-
-from ..exceptions import ConfigurationError
 
 
 @dataclass(frozen=True)
@@ -21,6 +19,10 @@ class RowWatch:
         includes_saves: Whether saving a related row counts as a change. Deleting one always counts.
         foreign_key: The related model's foreign key that leads back towards the connected model, if any.
         is_set_null: Whether the watch exists because deleting a related row updates a foreign key.
+        path: The accessor names that lead to the related model, as in `related`.
+        fields: The fields of the related model that `related` names.
+        keys: The fields that connect a related row to the rest of its path. If there are any, a save counts
+            only if it changes one of them or of `fields`.
     """
 
     model: type[Model]
@@ -28,8 +30,16 @@ class RowWatch:
     includes_saves: bool = True
     foreign_key: Any = None
     is_set_null: bool = False
+    path: str = ""
+    fields: frozenset[Any] = frozenset()
+    keys: frozenset[Any] = frozenset()
 
-    def build_destination_filter(self, instance: Model) -> Q | None:
+    @property
+    def direct_key(self) -> Any:
+        """The related model's foreign key to the connected model, if it has one."""
+        return None if "__" in self.path else self.foreign_key
+
+    def build_destination_filter(self, instance: Any) -> Q | None:
         """Return the filter for the connected rows that `instance` is about to be attached to, if known."""
         if self.foreign_key is None:
             return None
@@ -79,6 +89,13 @@ class LinkWatch:
         """The names of the through model's foreign keys to the source and the target."""
         first, second = self.field.m2m_field_name(), self.field.m2m_reverse_field_name()
         return (second, first) if self.reverse else (first, second)
+
+    @property
+    def direct_key(self) -> Any:
+        """The through model's foreign key to the connected model, if it has one."""
+        if self.prefix or not self.is_django_field:
+            return None
+        return self.model._meta.get_field(self.foreign_key_names[0])
 
     def build_affected_filter(self, pk: Any) -> Q:
         """Return the filter for the connected rows that the link `pk` currently belongs to."""
@@ -154,36 +171,3 @@ def watch_set_null(model: type[Model], register: Callable[[list[Watch]], None]) 
     for field in model._meta.fields:
         if isinstance(field, ForeignKey) and field.remote_field.on_delete not in without_update:
             lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)
-
-
-def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
-    """Return the watches for the `related` argument. Raise ConfigurationError if it is invalid."""
-    if isinstance(related, str) or not all(isinstance(path, str) for path in related):
-        raise ConfigurationError('related must be a list of accessor names, such as ["lines"].')
-    if related and not model._meta.apps.models_ready:
-        raise ConfigurationError("To use the `related` argument, call connect_model() in AppConfig.ready().")
-    watches: list[Watch] = []
-    for path in related:
-        current_model, prefix = model, ""
-        for name in path.split("__"):
-            relation = _get_relation(current_model, name)
-            if relation.many_to_many:
-                is_reverse = isinstance(relation, ForeignObjectRel)
-                field = relation.field if is_reverse else relation
-                watches.append(LinkWatch(field.remote_field.through, prefix, field, is_reverse))
-            current_model, prefix = relation.related_model, f"{prefix}{relation.name}__"
-            foreign_key = relation.field if isinstance(relation, ManyToOneRel) else None
-            watches.append(RowWatch(get_concrete_model(current_model), prefix, foreign_key=foreign_key))
-    return watches
-
-
-def _get_relation(model: type[Model], name: str) -> Any:
-    relations = {
-        str(field.get_accessor_name() if isinstance(field, ForeignObjectRel) else field.name): field
-        for field in model._meta.get_fields()
-        if field.related_model is not None
-    }
-    if name not in relations:
-        choices = ", ".join(sorted(relations)) or "none"
-        raise ConfigurationError(f"{model.__name__} has no relation {name!r}. Its relations are: {choices}.")
-    return relations[name]

@@ -1,19 +1,18 @@
 """Detect the saves of connected rows and of their related rows."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any
 
 from django.db import connections
 from django.db.models import Model
 
-from .affected import find_affected, find_changes, lock_and_find_affected, prepare_changes, record_changes
+from . import changes
 from .attributes import has_related_rows_in_memory
-from .bindings import UPDATED, Binding, get_watches
-from .history import ensure_transaction, finally_unless_rolled_back
+from .bindings import UPDATED, get_watches
 from .instances import get_database
 from .overrides import defer_until_save_returns, track_override
-from .recording import Change, prepare_change
+from .recording import prepare_change
+from .related_saves import track_related_write
 from .relations import RowWatch, Watch
 from .saves import can_emit, get_own_bindings, track_save
 
@@ -43,7 +42,7 @@ def around_write(
             return write(*args, **kwargs)
     defer_until_save_returns(instance, using)
     watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
-    with ensure_transaction(using), _track_relations(watches, instance, using):
+    with changes.ensure_transaction(using), track_related_write(watches, instance, using, kwargs):
         for binding in bindings:
             needs_state = binding.compares_states and not binding.is_suppressed
             if needs_state and (pk := binding.get_pk(instance)) is not None:
@@ -72,25 +71,3 @@ def _can_be_related(watch: Watch, instance: Model) -> bool:
     if watch.foreign_key is not None:
         return watch.build_destination_filter(instance) is not None
     return bool(instance._meta.private_fields)  # A generic foreign key.
-
-
-@contextmanager
-def _track_relations(watches: list[tuple[Binding, Watch]], instance: Model, using: str) -> Iterator[None]:
-    """Record a write of `instance` as a change of the connected rows that it is related to.
-
-    Those rows are looked up before and after the write, because the write can move `instance` from one
-    connected row to another.
-    """
-    if not watches:
-        yield
-        return
-    before = lock_and_find_affected(watches, instance, using)
-    destinations: list[Change] = []
-    for binding, watch in watches:
-        if binding.compares_states and (destination := watch.build_destination_filter(instance)):
-            destinations += find_changes(binding, watch, destination, using)
-    prepare_changes([*before, *destinations], using)
-    with finally_unless_rolled_back(
-        using, lambda: record_changes([*before, *find_affected(watches, instance, using)], using)
-    ):
-        yield

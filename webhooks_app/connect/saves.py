@@ -14,7 +14,7 @@ from django.db.models.signals import post_save
 from ..db.routers import read_from
 from . import changes, hooks
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
-from .history import ensure_transaction, finally_unless_rolled_back, is_in_transaction
+from .history import defers_every_transaction, finally_unless_rolled_back, is_in_transaction
 from .instances import lock_row
 from .recording import Change, record_change
 from .relations import can_outlive_related_rows, get_concrete_model
@@ -111,9 +111,11 @@ def around_table_write(
     model: type[Model], instance: Model, write: Callable[..., bool], *args: Any, **kwargs: Any
 ) -> bool:
     """Queue a save as soon as its last table is written. A `post_save` receiver could not be the first."""
+    is_raw = args[0] if args else kwargs.get("raw")
+    if is_raw and defers_every_transaction():
+        _flush_before_raw_save(model, instance, kwargs.get("using") or args[4])
     was_updated = write(*args, **kwargs)
     save = _find_save(instance)
-    is_raw = args[0] if args else kwargs.get("raw")
     if save is None or is_raw or not (bindings := get_own_bindings(model, instance)):
         return was_updated
     if on_post_save not in hooks.list_receivers(post_save, type(instance)):
@@ -137,6 +139,13 @@ def around_table_write(
             save.queued.append(change)
             changes.enqueue(change, save.using)
     return was_updated
+
+
+def _flush_before_raw_save(model: type[Model], instance: Model, using: str) -> None:
+    """Record the state that a `pre_save` receiver has reported, as the manual's for django-reversion does."""
+    for binding in get_own_bindings(model, instance):
+        if binding.compares_states:
+            changes.flush_now(binding, binding.get_pk(instance), using)
 
 
 def _is_undisturbed(save: _Save) -> bool:
@@ -196,16 +205,18 @@ def _record_announced_save(instance: Model, action: str, using: str | None) -> N
         using = using or router.db_for_write(type(instance), instance=instance)
         _load_tenant_if_deferred(binding, instance, using)
         change.capture_attributes()
-        with ensure_transaction(using):
+        with changes.ensure_transaction(using):
             lock_row(binding.model, change.pk, using)
             changes.enqueue(change, using)
             changes.flush(binding, change.pk, using)
 
 
 def _finish_save(save: _Save) -> None:
-    if not save.is_recorded and not changes.is_deferring(save.using):
+    if not save.is_recorded:
         # A receiver that ran after the event was written may have called `update()` or cleared a cache.
         for change in save.queued:
+            if changes.is_deferring(save.using) and not _is_written_early(change, save.using):
+                continue
             recheck = replace(
                 change,
                 action=UPDATED,
@@ -216,6 +227,11 @@ def _finish_save(save: _Save) -> None:
             changes.enqueue(recheck, save.using)
     for change in (*save.queued, *save.postponed):
         changes.flush(change.binding, change.pk, save.using)
+
+
+def _is_written_early(change: Change, using: str) -> bool:
+    """Return whether a receiver's `emit()` can have written the event of a deferred save."""
+    return defers_every_transaction() and not changes.is_waiting(change.binding, change.pk, using)
 
 
 def postpone(change: Change, using: str) -> bool:

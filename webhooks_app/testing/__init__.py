@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Any, overload
 from unittest import mock
 
+from django.db import connections
 from django.db.models import QuerySet
 from django.utils import timezone
 
@@ -180,6 +181,12 @@ def _warn_if_outside_transaction(alias: str, drafts: Sequence[Draft]) -> None:
         )
 
 
+def _write_waiting_events() -> None:
+    """Let a capture inside an atomic block have the events of exactly its own saves."""
+    for connection in connections.all(initialized_only=True):
+        events.write_waiting_events(connection.alias)
+
+
 @contextmanager
 def captured_events() -> Iterator[CapturedEvents]:
     """Capture the events and broadcasts of the block. They are never sent, even after the block ends.
@@ -201,6 +208,7 @@ def captured_events() -> Iterator[CapturedEvents]:
             captured.track_broadcast(job, alias)
         return job, is_created
 
+    _write_waiting_events()
     with (
         mock.patch.object(broadcasts, "store_broadcast", store_and_capture),
         mock.patch.object(events, "append_to_outbox", append_and_capture),
@@ -209,4 +217,5 @@ def captured_events() -> Iterator[CapturedEvents]:
         mock.patch.object(cancellation, "publisher"),
     ):
         yield captured
+        _write_waiting_events()
     captured.finish()

@@ -6,6 +6,7 @@ from functools import partial
 from inspect import signature
 
 from django.apps import apps
+from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import connection, transaction
@@ -85,6 +86,13 @@ def suppress(cell):
     return webhooks_app.suppress_model_events(*models[cell.suppression])
 
 
+def open_block(cell):
+    """Return the transaction of the cell's operation. The admin opens its own."""
+    if settings.DEFERRAL == "block" and cell.caller != "autocommit":
+        return webhooks_app.defer_model_events()
+    return transaction.atomic() if cell.caller == "atomic" else nullcontext()
+
+
 def create_tables():
     call_command("migrate", run_syncdb=True, verbosity=0)
     User.objects.create(pk=1)
@@ -107,7 +115,7 @@ def run_cell(cell):
     operation = situation.run_in_admin if cell.caller == "admin" else situation.run_directly
     error = None
     try:
-        with transaction.atomic() if cell.caller == "atomic" else nullcontext(), suppress(cell):
+        with open_block(cell), suppress(cell):
             operation()
     except AssertionError:
         raise

@@ -15,7 +15,7 @@ from tests.compat.releases import ROOT, environment, extract_release
 from .cells import CELLS
 
 DATA = Path(__file__).with_name("data")
-VERSIONS = ("0.4.0", "0.5.0", "0.6.0", "0.10.0")
+VERSIONS = ("0.4.0", "0.5.0", "0.6.0", "0.11.0")
 
 
 class Outcome(NamedTuple):
@@ -25,9 +25,12 @@ class Outcome(NamedTuple):
     events: list
 
 
-def run_cells(cells, source=ROOT):
-    """Return the outcome of each cell with the `webhooks_app` package in the directory `source`."""
-    variables = environment(database_url="sqlite://:memory:")
+def run_cells(cells, source=ROOT, *, deferral=""):
+    """Return the outcome of each cell with the `webhooks_app` package in the directory `source`.
+
+    `deferral` is "setting" for DEFER_MODEL_EVENTS, or "block" to replace a transaction with a deferred one.
+    """
+    variables = environment(database_url="sqlite://:memory:", deferral=deferral)
     variables["DJANGO_SETTINGS_MODULE"] = "tests.connect.grid.settings"
     command = [sys.executable, "-m", "tests.connect.grid"]
     output = subprocess.check_output(command, cwd=source, env=variables, input=json.dumps(cells), text=True)

@@ -1,13 +1,22 @@
 """django-cachalot caches queries until Django's cursor writes to their tables."""
 
+import json
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
+
 from cachalot.api import invalidate
 from cachalot.settings import cachalot_settings
 from django.apps import apps
+from django.conf import settings
+from django.contrib.auth.models import Group
 from django.core.checks import run_checks
-from django.db import transaction
+from django.db import connections, transaction
 from django.test import override_settings
 
 import webhooks_app
+from tests.ecosystem.project import database
+from tests.ecosystem.project.case import save
 from tests.ecosystem.project.delivering import receive
 
 CASES = []
@@ -46,6 +55,43 @@ def shows_an_old_state():
 
 
 def check_current_code():
+    for is_cachalot_first in (True, False):
+        connections.close_all()
+        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+            pool.submit(check_deferred_transactions, is_cachalot_first).result()
+    check_warning()
+
+
+def check_deferred_transactions(is_cachalot_first):
+    """The package wraps `Atomic`, as DEFER_MODEL_EVENTS does. Either wrapper can be the outer one."""
+
+    def serialize(group):
+        names = list(Group.objects.values_list("name", flat=True))
+        if "invalid" in names:
+            raise ValueError
+        return names
+
+    if not is_cachalot_first:
+        cachalot_settings.unload()
+    override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}).enable()
+    webhooks_app.connect_model(
+        Group, events={"created": "created", "updated": "updated"}, serializer=serialize
+    )
+    if not is_cachalot_first:
+        cachalot_settings.load()
+    with transaction.atomic():
+        group = Group.objects.create(name="new")
+        save(group, name="valid")
+    with suppress(ValueError), transaction.atomic():
+        save(group, name="invalid")
+    assert serialize(group) == ["valid"]
+    save(group, name="renamed")
+    data = [json.loads(body)["data"] for _, body in database.take_outbox_entries()]
+    assert data == [["valid"], ["renamed"]], data
+    group.delete()
+
+
+def check_warning():
     """The system check warns exactly if a delivered event still appears to be pending."""
     with receive(["order.*"]):
         for values, is_cached in list_configurations():

@@ -9,6 +9,7 @@ from django.dispatch import receiver
 
 import webhooks_app
 from tests.ecosystem.project.case import Case, Row, load, save
+from tests.ecosystem.project.details import state
 
 
 class Team(models.Model):
@@ -75,7 +76,7 @@ def update_before_the_profile(step, notes="old"):
         member.profile.save()
 
     step("create the profile, then the row", create, notes="old")
-    step("update the row, then its profile", update, notes=notes)
+    step("update the row, then its profile", update, notes="new" if state.is_deferred else notes)
 
 
 def create_before_the_profile(step):
@@ -142,7 +143,7 @@ def pay_before_the_order(step, notes="open"):
         order.save()
 
     order = Order.objects.create()
-    step("create the row, then save its order", pay, notes=notes)
+    step("create the row, then save its order", pay, notes="paid" if state.is_deferred else notes)
 
 
 def pay_before_the_loaded_order(step):

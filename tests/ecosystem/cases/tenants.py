@@ -3,7 +3,9 @@
 import json
 from itertools import cycle
 
+from django.conf import settings
 from django.db import connection, models, transaction
+from django.test import override_settings
 from django_tenants.models import DomainMixin, TenantMixin
 from django_tenants.utils import schema_context
 
@@ -133,13 +135,33 @@ def update_a_shared_row(step):
 
 
 def check_current_code():
-    """A debounced endpoint gets the newest event of the row in each schema, although their keys are equal."""
     webhooks_app.connect_model(
         Order,
         events={"updated": "order.updated"},
         serializer=lambda order: {"name": order.name},
         subject=lambda order: f"order/{order.pk}",
+        related=["lines"],
     )
+    check_debouncing()
+    with override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}):
+        check_deferred_transaction()
+
+
+def check_deferred_transaction():
+    """Each row is locked and serialized in its own schema, also if `emit()` is called in another one."""
+    database.clear()
+    create_silently()
+    with transaction.atomic():
+        visit(rename, add_line)
+        visit(rename, add_line)
+        webhooks_app.emit("order.paid", {"name": "explicit"})
+        visit(add_line, rename)
+    names = [json.loads(body)["data"]["name"] for _, body in database.take_outbox_entries()]
+    assert names == ["in a", "first", "explicit", "in b"], names
+
+
+def check_debouncing():
+    """A debounced endpoint gets the newest event of the row in each schema, although their keys are equal."""
     database.clear()
     create_silently()
     with receive(["order.*"], debounce={"quiet_seconds": 1}) as receiver:

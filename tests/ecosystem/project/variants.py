@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from django.conf import settings
 from django.db import connections
+from django.test import override_settings
 
 from tests.ecosystem.cases.models import module
 from webhooks_app import connect_model
@@ -18,11 +19,15 @@ from .recording import MODES, record_case, serialize_columns, serialize_stored
 
 @dataclass(frozen=True)
 class Options:
-    """The arguments of `connect_model()`. `columns_only` leaves out `related` and the case's own data."""
+    """The arguments of `connect_model()`. `columns_only` leaves out `related` and the case's own data.
+
+    `is_deferred` turns on DEFER_MODEL_EVENTS.
+    """
 
     columns_only: bool = False
     condition: bool = False
     only_if_changed: bool = False
+    is_deferred: bool = False
 
 
 OPTIONS = {
@@ -31,6 +36,10 @@ OPTIONS = {
     "condition": Options(condition=True),
     "only_if_changed": Options(only_if_changed=True),
     "condition and only_if_changed": Options(condition=True, only_if_changed=True),
+    "related, deferred": Options(is_deferred=True),
+    "condition and only_if_changed, deferred": Options(
+        condition=True, only_if_changed=True, is_deferred=True
+    ),
 }
 REPLICA = "a replica"
 RECEIVERS = "idle receivers"
@@ -52,6 +61,11 @@ DEFAULT_VARIANTS = [
     Variant("related", "autocommit"),
     Variant("only_if_changed", "autocommit"),
     Variant("condition and only_if_changed", "atomic", DETAILS),
+]
+# The releases do not have the setting.
+DEFERRED_VARIANTS = [
+    Variant("related, deferred", "autocommit"),
+    Variant("condition and only_if_changed, deferred", "atomic", DETAILS),
 ]
 
 
@@ -86,6 +100,9 @@ def connect(case, options):
     }
     if settings.RELEASE in ("0.4.0", "0.5.0"):
         arguments.pop("use_loaded_relations", None)
+    state.is_deferred = options.is_deferred
+    if options.is_deferred:
+        override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}).enable()
     connect_model(case.model, **arguments)
     case.connect()
     state.is_connected = True

@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 import pytest
+from django.db import connection
 
 from tests.support.connect.models import Order, Tag
 from webhooks_app import connect_model
@@ -26,6 +27,24 @@ def events() -> list[tuple[str, Any]]:
 
 def updates() -> list[Any]:
     return [data for event_type, data in events() if event_type == "updated"]
+
+
+def count_queries(write: Any) -> int:
+    """Return the number of statements that a function runs, apart from SQLite's BEGIN."""
+    statements = []
+
+    def record(execute: Any, sql: str, *arguments: Any) -> Any:
+        statements.append(sql)
+        return execute(sql, *arguments)
+
+    with connection.execute_wrapper(record):
+        write()
+    return sum(not sql.startswith("BEGIN") for sql in statements)
+
+
+@pytest.fixture
+def deferring(settings: Any) -> None:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}
 
 
 @pytest.fixture

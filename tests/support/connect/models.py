@@ -1,6 +1,7 @@
 """Models with every kind of relation and inheritance, in a registry that other tests do not see."""
 
 from decimal import Decimal
+from uuid import uuid4
 
 from django.apps.registry import Apps
 from django.db import models
@@ -22,7 +23,9 @@ class Tag(Base):
 
 
 class Coupon(Base):
-    pass
+    uses = models.IntegerField(default=0)
+    used_at = models.DateTimeField(auto_now=True)
+    details = models.JSONField(default=dict)
 
 
 class Order(Base):
@@ -40,6 +43,11 @@ class Label(Base):
 
 class Line(Base):
     order = models.ForeignKey(Order, models.CASCADE, related_name="lines", related_query_name="line")
+
+
+class Part(Base):
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    order = models.ForeignKey(Order, models.CASCADE)
 
 
 class Option(Base):

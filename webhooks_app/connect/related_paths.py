@@ -1,0 +1,110 @@
+"""Turn the paths in the `related` argument into watches."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from django.db.models import ForeignObjectRel, ManyToOneRel, Model
+
+from ..exceptions import ConfigurationError
+from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
+
+
+class _Path(NamedTuple):
+    """The relations that a path follows, and the field at which it ends, if any."""
+
+    relations: list[Any]
+    field: Any = None
+
+
+def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
+    """Return the watches for the `related` argument. Raise ConfigurationError if it is invalid."""
+    if isinstance(related, str) or not all(isinstance(path, str) for path in related):
+        raise ConfigurationError('related must be a list of accessor names, such as ["lines"].')
+    if related and not model._meta.apps.models_ready:
+        raise ConfigurationError("To use the `related` argument, call connect_model() in AppConfig.ready().")
+    paths = [_parse_path(model, path) for path in related]
+    watches: list[Watch] = []
+    for path in paths:
+        prefix = ""
+        for depth, relation in enumerate(path.relations, start=1):
+            if relation.many_to_many:
+                is_reverse = isinstance(relation, ForeignObjectRel)
+                field = relation.field if is_reverse else relation
+                watches.append(LinkWatch(field.remote_field.through, prefix, field, is_reverse))
+            prefix = f"{prefix}{relation.name}__"
+            watches.append(_build_row_watch(path.relations[:depth], prefix, paths))
+    return watches
+
+
+def _parse_path(model: type[Model], path: str) -> _Path:
+    relations: list[Any] = []
+    names = path.split("__")
+    for position, name in enumerate(names, start=1):
+        accessors: dict[str, Any] = {
+            _get_accessor(field): field
+            for field in model._meta.get_fields()
+            if field.related_model is not None
+        }
+        can_be_field = bool(relations) and position == len(names)
+        fields = {field.attname: field for field in model._meta.concrete_fields} if can_be_field else {}
+        if name in accessors:
+            relations.append(accessors[name])
+            model = accessors[name].related_model
+        elif name in fields:
+            return _Path(relations, fields[name])
+        else:
+            choices = ", ".join(sorted(accessors)) or "none"
+            message = f"{model.__name__} has no relation {name!r}. Its relations are: {choices}."
+            if fields:
+                message += f" A path can also end at one of its fields: {', '.join(sorted(fields))}."
+            raise ConfigurationError(message)
+    return _Path(relations)
+
+
+def _get_accessor(relation: Any) -> str:
+    return str(relation.get_accessor_name() if isinstance(relation, ForeignObjectRel) else relation.name)
+
+
+def _build_row_watch(route: list[Any], prefix: str, paths: list[_Path]) -> RowWatch:
+    """Return the watch on the rows that the relations in `route` lead to, for all paths that reach them."""
+    relation = route[-1]
+    model = get_concrete_model(relation.related_model)
+    passing = [path for path in paths if path.relations[: len(route)] == route]
+    fields = {path.field for path in passing if path.field and path.relations == route}
+    # A child on the way to a field is part of one connected row, and so most likely part of its data.
+    is_unnamed_child = not fields and all(map(_leads_to_children, route))
+    if is_unnamed_child or not all(path.field for path in passing):
+        fields = set()
+        keys = set()
+    else:
+        keys = {model._meta.pk, *_split_keys(relation)[1]}
+        for path in passing:
+            if path.relations != route:
+                keys.update(_split_keys(path.relations[len(route)])[0])
+    return RowWatch(
+        model,
+        prefix,
+        foreign_key=relation.field if isinstance(relation, ManyToOneRel) else None,
+        path="__".join(map(_get_accessor, route)),
+        fields=frozenset(fields),
+        keys=frozenset(keys),
+    )
+
+
+def _leads_to_children(relation: Any) -> bool:
+    return bool(relation.one_to_many or isinstance(relation, ManyToOneRel))
+
+
+def _split_keys(relation: Any) -> tuple[Sequence[Any], Sequence[Any]]:
+    """Return the fields that a relation joins: those of the model that has it, and those at its other end."""
+    if relation.many_to_many:
+        return (), ()
+    is_reverse = isinstance(relation, ForeignObjectRel)
+    field = relation.field if is_reverse else relation
+    referring = list(field.local_related_fields)
+    if content_type := getattr(field, "content_type_field_name", None):
+        # A `GenericRelation` is declared on the model that is referred to.
+        referring.append(field.related_model._meta.get_field(content_type))
+        is_reverse = not is_reverse
+    referred = field.foreign_related_fields
+    return (referred, referring) if is_reverse else (referring, referred)

@@ -1,0 +1,234 @@
+"""Follow a save of a related row, and record it as a change of the connected rows that it affects."""
+
+import logging
+import math
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import Any, Final
+
+from django.db.models import Field, JSONField, Model
+from django.db.models.signals import post_save
+
+from ..runtime.logs import LogLimiter
+from . import hooks
+from .affected import (
+    Values,
+    build_change,
+    find_affected,
+    find_changes,
+    get_direct_key,
+    get_related_pk,
+    is_exact_key,
+    lock_and_read,
+    prepare_changes,
+    record_changes,
+)
+from .bindings import UPDATED, Binding
+from .history import defers_every_transaction, finally_unless_rolled_back
+from .instances import read_fields
+from .recording import Change
+from .relations import RowWatch, Watch, get_concrete_model
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+# A save that affects more connected rows than this logs a warning.
+MAX_QUIET_ROWS: Final = 100
+_warnings = LogLimiter(seconds=math.inf)
+
+
+@dataclass(slots=True)
+class _RelatedWrite:
+    """A save of a related row, or the deletion of a link, that is in progress.
+
+    Attributes:
+        options: The keyword arguments of `save_base()`.
+        stored: The row's direct keys and compared fields before the write, or None if it was not stored.
+        before: For each watch that has been prepared, the connected rows that the row was related to.
+        is_complete: Whether the write has ended without an exception.
+    """
+
+    watches: list[tuple[Binding, Watch]]
+    instance: Model
+    using: str
+    options: Mapping[str, Any]
+    stored: Values | None = None
+    before: dict[tuple[Binding, Watch], list[Change]] = field(default_factory=dict)
+    is_complete: bool = False
+
+    def start(self) -> None:
+        if not _is_certain_insert(self.instance, self.options):
+            compared = frozenset().union(*(_list_compared(watch) for _, watch in self.watches))
+            self.stored = lock_and_read(self.watches, self.instance, self.using, compared)
+        self._prepare([(binding, watch) for binding, watch in self.watches if self._always_counts(watch)])
+
+    def expect_update(self, values: Values) -> None:
+        """Prepare the watches for which it would be too late after an `UPDATE` statement with `values`."""
+        stored = self.stored or {}
+        changed = {
+            key for key, value in values.items() if key in stored and _differs(key, stored[key], value)
+        }
+        changed |= {key for key in stored if key.generated}
+        self._prepare(
+            [
+                (binding, watch)
+                for binding, watch in self.watches
+                if isinstance(watch, RowWatch)
+                and (binding, watch) not in self.before
+                and changed & (_list_compared(watch) if binding.compares_states else watch.keys)
+            ]
+        )
+
+    def finish(self) -> None:
+        stored = self._read_after_write()
+        before: list[Change] = []
+        after: list[Change] = []
+        for binding, watch in self.watches:
+            if self._always_counts(watch) or self._has_changed(_list_compared(watch), stored):
+                before += self.before.get((binding, watch)) or self._find_left(binding, watch, stored)
+                found = find_affected([(binding, watch)], self.instance, self.using, stored)
+                _warn_if_shared(binding, watch, len(found))
+                after += found
+        record_changes([*before, *after], self.using)
+
+    def _always_counts(self, watch: Watch) -> bool:
+        return self.stored is None or not _list_compared(watch)
+
+    def _has_changed(self, fields: frozenset[Any], current: Values | None) -> bool:
+        if self.stored is None or current is None:
+            return True
+        return any(_differs(key, self.stored[key], current[key]) for key in fields)
+
+    def _prepare(self, watches: list[tuple[Binding, Watch]]) -> None:
+        """Find the connected rows that the write can move the row from and to, and remember their states."""
+        found: list[Change] = []
+        for binding, watch in watches:
+            is_unrelated = self.stored is None and get_direct_key(binding, watch)
+            before = (
+                []
+                if is_unrelated
+                else find_affected([(binding, watch)], self.instance, self.using, self.stored)
+            )
+            self.before[binding, watch] = before
+            found += before
+        for binding, watch in watches:
+            if binding.compares_states:
+                found += self._find_destination(binding, watch)
+        prepare_changes(found, self.using)
+
+    def _find_destination(self, binding: Binding, watch: Watch) -> list[Change]:
+        key = get_direct_key(binding, watch)
+        if key and is_exact_key(pk := getattr(self.instance, key.attname)):
+            return [build_change(binding, watch, pk)]
+        destination = watch.build_destination_filter(self.instance)
+        return find_changes(binding, watch, destination, self.using) if destination else []
+
+    def _find_left(self, binding: Binding, watch: Watch, current: Values | None) -> list[Change]:
+        """Return the connected rows that a trigger or a receiver has unexpectedly moved the row away from."""
+        if (binding, watch) in self.before or not isinstance(watch, RowWatch) or not self.stored:
+            return []
+        if not self._has_changed(watch.keys, current):
+            return []
+        old_row = SimpleNamespace(**{key.attname: value for key, value in self.stored.items()})
+        origin = watch.build_destination_filter(old_row)
+        return find_changes(binding, watch, origin, self.using) if origin else []
+
+    def _read_after_write(self) -> Values | None:
+        """Return the values that are needed or known. None means that a receiver has deleted the row."""
+        if self.stored and any(_list_compared(watch) for _, watch in self.watches):
+            model = self.watches[0][1].model
+            pk = get_related_pk(model, self.instance)
+            return None if pk is None else read_fields(model, pk, self.stored.keys(), self.using, lock=False)
+        return self._list_written_keys()
+
+    def _list_written_keys(self) -> Values:
+        """Return the direct keys that the write has stored, as far as that is certain without a query.
+
+        A trigger can still store another key, so a project opts in to this with DEFER_MODEL_EVENTS.
+        """
+        if not (self.is_complete and defers_every_transaction()):
+            return {}
+        if hooks.has_other_receivers(post_save, type(self.instance)):
+            return {}
+        written = self.options.get("update_fields")
+        keys = {}
+        for binding, watch in self.watches:
+            key = get_direct_key(binding, watch)
+            if key is None or type(key).pre_save is not Field.pre_save:
+                continue
+            if written is None or key.name in written or key.attname in written:
+                keys[key] = getattr(self.instance, key.attname)
+            elif self.stored:
+                keys[key] = self.stored[key]
+        return keys
+
+
+_writes_in_progress: ContextVar[tuple[_RelatedWrite, ...]] = ContextVar("webhooks_related", default=())
+
+
+@contextmanager
+def track_related_write(
+    watches: list[tuple[Binding, Watch]], instance: Model, using: str, options: Mapping[str, Any]
+) -> Iterator[None]:
+    """Record a write of `instance` as a change of the connected rows that it is related to.
+
+    Those rows are determined before and after the write, because the write can move `instance` from one
+    connected row to another. If `related` names fields, their stored values are compared in the same way.
+    """
+    if not watches:
+        yield
+        return
+    write = _RelatedWrite(watches, instance, using, options)
+    write.start()
+    token = _writes_in_progress.set((*_writes_in_progress.get(), write))
+    with finally_unless_rolled_back(using, write.finish):
+        try:
+            yield
+            write.is_complete = True
+        finally:
+            _writes_in_progress.reset(token)
+
+
+def around_update(
+    model: type[Model], instance: Model, update: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    """Wrap `_do_update()`, which gets the values that `pre_save` receivers and fields have decided on."""
+    values = {key: value for key, _, value in (kwargs["values"] if "values" in kwargs else args[3])}
+    for write in _writes_in_progress.get():
+        if write.instance is instance:
+            write.expect_update(values)
+    return update(*args, **kwargs)
+
+
+def _list_compared(watch: Watch) -> frozenset[Any]:
+    return watch.keys | watch.fields if isinstance(watch, RowWatch) else frozenset()
+
+
+def _is_certain_insert(instance: Model, options: Mapping[str, Any]) -> bool:
+    """Return whether Django inserts the row without trying to update it, although it can have a key."""
+    meta = get_concrete_model(type(instance))._meta
+    has_generated_key = instance._state.adding and meta.pk.has_default() and not options.get("force_update")
+    return not meta.parents and bool(options.get("force_insert") or has_generated_key)
+
+
+def _differs(key: Any, old: Any, new: Any) -> bool:
+    if isinstance(key, JSONField):
+        return repr(old) != repr(new)  # In Python, True equals 1.
+    try:
+        return bool(old != new)
+    except ValueError:  # The comparison of two arrays, such as vectors, has no single result.
+        return True
+
+
+def _warn_if_shared(binding: Binding, watch: Watch, count: int) -> None:
+    if count <= MAX_QUIET_ROWS or not isinstance(watch, RowWatch) or watch.keys:
+        return
+    label = binding.model._meta.label
+    if binding.reacts_to(UPDATED) and _warnings.allow((label, watch.path)):
+        logger.warning(
+            "One save of %s counted as an update of %d rows of %s, because `related` has the relation %r. "
+            "To ignore the saves that do not change the data, name its fields instead, as in %r.",
+            *(watch.model._meta.label, count, label, watch.path, f"{watch.path}__<field>"),
+        )

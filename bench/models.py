@@ -44,3 +44,72 @@ class Line(models.Model):
 
     def __str__(self) -> str:
         return f"Line {self.number}"
+
+
+class Label(models.Model):
+    """A row that a shop's orders share."""
+
+    name = models.CharField(max_length=40)
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class AbstractPurchase(models.Model):
+    """A shop's order, with 15 fields and a many-to-many field."""
+
+    account = models.CharField(max_length=40, default="acme")
+    number = models.CharField(max_length=40, default="2027-000123")
+    status = models.CharField(max_length=20, default="open")
+    currency = models.CharField(max_length=3, default="EUR")
+    total = models.DecimalField(max_digits=10, decimal_places=2, default=0)
+    tax = models.DecimalField(max_digits=10, decimal_places=2, default=0)
+    email = models.EmailField(default="buyer@example.com")
+    street = models.CharField(max_length=100, default="1 Example Street")
+    city = models.CharField(max_length=100, default="Example City")
+    country = models.CharField(max_length=2, default="DE")
+    note = models.TextField(default="Leave the parcel at the door.")
+    is_gift = models.BooleanField(default=False)
+    placed_at = models.DateTimeField(auto_now_add=True)
+    updated_at = models.DateTimeField(auto_now=True)
+    labels = models.ManyToManyField(Label)
+
+    class Meta:
+        abstract = True
+
+    def __str__(self) -> str:
+        return self.number
+
+
+class AbstractItem(models.Model):
+    """A line of such an order."""
+
+    sku = models.CharField(max_length=40)
+    quantity = models.IntegerField(default=1)
+    price = models.DecimalField(max_digits=10, decimal_places=2, default=10)
+
+    class Meta:
+        abstract = True
+
+    def __str__(self) -> str:
+        return self.sku
+
+
+class PlainPurchase(AbstractPurchase):
+    """An order that is not connected."""
+
+
+class PlainItem(AbstractItem):
+    """A line of an order that is not connected."""
+
+    order = models.ForeignKey(PlainPurchase, models.CASCADE, related_name="lines")
+
+
+class Purchase(AbstractPurchase):
+    """A connected order."""
+
+
+class Item(AbstractItem):
+    """A line of a connected order."""
+
+    order = models.ForeignKey(Purchase, models.CASCADE, related_name="lines")

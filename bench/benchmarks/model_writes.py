@@ -1,0 +1,168 @@
+"""What a connected order with many lines adds to a transaction, compared with one `emit()` by hand."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from statistics import median
+from typing import Any, NamedTuple
+
+from django.conf import settings
+from django.db import connection, transaction
+from django.test import override_settings
+from rest_framework import serializers
+
+import webhooks_app
+from bench.benchmarks import Run
+from bench.models import Item, PlainItem, PlainPurchase, Purchase
+from bench.results import Result, at_most
+from bench.usage import resident_mb
+from webhooks_app.conf import Settings
+
+VARIANTS = ["unconnected", "by_hand", "default"]
+if hasattr(Settings, "DEFER_MODEL_EVENTS"):  # Earlier revisions reject this setting.
+    VARIANTS.append("deferred")
+
+
+class _ItemSerializer(serializers.ModelSerializer):
+    class Meta:
+        model = Item
+        exclude = ("order",)
+
+
+class _PurchaseSerializer(serializers.ModelSerializer):
+    lines = _ItemSerializer(many=True)
+
+    class Meta:
+        model = Purchase
+        fields = "__all__"
+
+
+class _Cost(NamedTuple):
+    queries: int
+    cpu_ms: float
+    wal_kb: float
+
+
+def order_writes(run: Run) -> Iterator[Result]:
+    """Create an order with its lines, save each of its lines, and delete them in one call."""
+    count = run.size(500, 50)
+    with run.stage():
+        _connect()
+        for name, operation in {"create": _create, "save": _save_lines, "delete": _delete_lines}.items():
+            rounds = [
+                {variant: _measure_variant(variant, operation, count) for variant in VARIANTS}
+                for _ in range(run.size(5, 2))
+            ]
+            metrics: dict[str, Any] = {"lines": count}
+            for variant in VARIANTS:
+                for metric in _Cost._fields:
+                    values = [getattr(costs[variant], metric) for costs in rounds]
+                    metrics[f"{variant}_{metric}"] = round(median(values), 1)
+                ratios = [costs[variant].cpu_ms / costs["by_hand"].cpu_ms for costs in rounds]
+                metrics[f"{variant}_cpu_ratio"] = round(median(ratios), 2)
+            has_target = name == "create" and "deferred" in VARIANTS
+            targets = (at_most("deferred_cpu_ratio", 1.5),) if has_target else ()
+            yield Result(f"model_writes_{name}", metrics, targets)
+
+
+def import_rows(run: Run) -> Iterator[Result]:
+    """Create many orders in one transaction with DEFER_MODEL_EVENTS, and ten times as many."""
+    count = run.size(100_000, 1_000)
+    with run.stage(), _configure("deferred"):
+        _connect()
+        _import(100)
+        small_seconds, _ = _import(count // 10)
+        before_mb = resident_mb(os.getpid())
+        seconds, peak_mb = _import(count)
+    metrics = {
+        "rows": count,
+        "cpu_seconds": round(seconds, 1),
+        "ratio_to_a_tenth": round(seconds / small_seconds, 1),
+        "further_memory_mb": round(peak_mb - before_mb),
+    }
+    yield Result("model_import", metrics, (at_most("ratio_to_a_tenth", 12),))
+
+
+def _connect() -> None:
+    webhooks_app.connect_model(
+        Purchase,
+        events={"created": "order.created", "updated": "order.updated"},
+        serializer=_PurchaseSerializer,
+        related=["lines"],
+        tenant="account",
+        owner=lambda order: order,
+    )
+
+
+def _configure(variant: str) -> override_settings:
+    deferral = {"DEFER_MODEL_EVENTS": True} if variant == "deferred" else {}
+    return override_settings(WEBHOOKS={**settings.WEBHOOKS, "QUEUE": "poll", **deferral})
+
+
+def _create(template: Any, lines: list[Any]) -> Any:
+    order = type(template).objects.create()
+    for line in lines:
+        order.lines.create(sku=line.sku)
+    return order
+
+
+def _save_lines(order: Any, lines: list[Any]) -> Any:
+    for line in lines:
+        line.quantity += 1
+        line.save()
+    return order
+
+
+def _delete_lines(order: Any, _: list[Any]) -> Any:
+    order.lines.all().delete()
+    return order
+
+
+def _measure_variant(variant: str, operation: Callable[[Any, list[Any]], Any], count: int) -> _Cost:
+    is_connected = variant in ("default", "deferred")
+    order_model: Any = Purchase if is_connected else PlainPurchase
+    line_model: Any = Item if is_connected else PlainItem
+    (order,) = order_model.objects.bulk_create([order_model()])
+    lines = line_model.objects.bulk_create(line_model(order=order, sku=f"SKU-{n}") for n in range(count))
+
+    def write() -> None:
+        written = operation(order, lines)
+        if variant == "by_hand":
+            data = _PurchaseSerializer(written).data
+            webhooks_app.emit("order.updated", data, tenant=written.account, owner=written)
+
+    with _configure(variant):
+        return _measure(write)
+
+
+def _measure(write: Callable[[], None]) -> _Cost:
+    queries = 0
+
+    def count_query(execute: Callable[..., Any], *arguments: Any) -> Any:
+        nonlocal queries
+        queries += 1
+        return execute(*arguments)
+
+    wal_bytes = _read_wal_position()
+    started = time.process_time()
+    with connection.execute_wrapper(count_query), transaction.atomic():
+        write()
+    seconds = time.process_time() - started
+    return _Cost(queries, seconds * 1e3, (_read_wal_position() - wal_bytes) / 1e3)
+
+
+def _read_wal_position() -> int:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_current_wal_insert_lsn() - '0/0'")
+        return int(cursor.fetchone()[0])
+
+
+def _import(count: int) -> tuple[float, float]:
+    """Return the CPU seconds, and the resident memory in MB before the commit releases any."""
+    memory: list[float] = []
+    started = time.process_time()
+    with transaction.atomic():
+        transaction.on_commit(lambda: memory.append(resident_mb(os.getpid())))
+        for _ in range(count):
+            Purchase.objects.create()
+    return time.process_time() - started, memory[0]

@@ -17,7 +17,7 @@ class Connection:
         print("too late" if sys.is_finalizing() else "closed")
 
 class Place:
-    name = login = "a"
+    name = target = login = certificates = "a"
 
 pool = Connections()
 pool.give_back(Place, Connection())

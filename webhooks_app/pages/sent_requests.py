@@ -27,6 +27,7 @@ from ..core.formats.traits import get_traits
 from ..core.http.curl_command import format_curl_command
 from ..core.http.headers import is_secret
 from ..core.http.request_summary import RequestSummary, parse_summary
+from ..core.matching.ownership import belongs_to_owner
 from ..core.signing import SigningError
 from ..core.text.untrusted import escape_unprintable
 from ..destinations import https
@@ -80,7 +81,7 @@ class RequestDisplay:
         self._endpoint, self._delivery, self._show_settings = endpoint, delivery, show_settings
         self._config = load_config(conf.current().DATABASE, endpoint)
         self._content = (
-            _render_contents(self._config, [delivery], with_cancelled=True)[0] if delivery else None
+            _render_contents(endpoint, self._config, [delivery], with_cancelled=True)[0] if delivery else None
         )
 
     def format_head(self, attempt: Attempt) -> str:
@@ -192,7 +193,7 @@ class RequestDisplay:
         if len(deliveries) != attempt.batch_size or find_unreadable_responses(actor, members):
             return None
         # An erased event still has a body if its outbox was unreachable during the erasure.
-        rendered = _render_contents(self._config, deliveries, with_cancelled=False)
+        rendered = _render_contents(self._endpoint, self._config, deliveries, with_cancelled=False)
         contents = []
         for member, content in zip(members, rendered, strict=True):
             # An intermediate failure has no digest.
@@ -311,12 +312,17 @@ def _add_batch(preview: RequestPreview, attempt: Attempt, array: Content | None)
 
 
 def _render_contents(
-    config: EndpointConfig, deliveries: Sequence[Delivery], *, with_cancelled: bool
+    endpoint: Endpoint, config: EndpointConfig, deliveries: Sequence[Delivery], *, with_cancelled: bool
 ) -> list[Content | None]:
     """Return each body with only the fields that the endpoint may receive, or None if it is not stored."""
     event_ids = [delivery.event_id for delivery in deliveries]
     payloads = read_payloads(conf.current().DATABASE, event_ids, with_cancelled=with_cancelled)
-    return [_render_content(config, delivery, payloads.get(delivery.event_id)) for delivery in deliveries]
+    owned = {
+        key: payload
+        for key, payload in payloads.items()
+        if belongs_to_owner(endpoint, payload, is_about_endpoint=payload.about_endpoint_id == endpoint.pk)
+    }
+    return [_render_content(config, delivery, owned.get(delivery.event_id)) for delivery in deliveries]
 
 
 def _render_content(config: EndpointConfig, delivery: Delivery, payload: Payload | None) -> Content | None:

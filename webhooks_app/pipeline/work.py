@@ -254,6 +254,7 @@ class Payload:
         replay: set for a replay copy. See `core.formats`.
         attributes: a JSON object with the attributes that are not in the envelope.
         is_cancelled: the event was canceled in its outbox or erased, and must not be sent.
+        about_endpoint_id: the endpoint that an operational event is about.
     """
 
     event_id: str
@@ -268,6 +269,8 @@ class Payload:
     replay: str | None = None
     attributes: str | None = None
     is_cancelled: bool = False
+    tenant_id: str | None = None
+    about_endpoint_id: int | None = None
     _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 

@@ -11,6 +11,7 @@ from typing import Final, Literal
 
 from ..text.texts import translatable
 from ..validation import InvalidValue
+from .ownership import may_receive
 
 # Standard Webhooks recommends letters, digits and "_" between dots. CloudEvents producers and
 # providers also use "-", "/" and ":", as in com.my-shop.order.paid and orders/create.
@@ -171,22 +172,14 @@ def _is_in_scope(subscription: Subscription, event: EventAttributes) -> bool:
     """Return whether the event is within the endpoint's tenant, partner or platform scope."""
     match subscription.scope:
         case "tenant":
-            is_same_tenant = (
-                bool(subscription.tenant_id)
-                and not subscription.partner_id
-                and subscription.tenant_id == event.tenant_id
-            )
-            return is_same_tenant and subscription.chosen_by_partner in (None, event.partner_id)
+            is_consistent = bool(subscription.tenant_id) and not subscription.partner_id
         case "partner":
-            return (
-                bool(subscription.partner_id)
-                and not subscription.tenant_id
-                and subscription.partner_id == event.partner_id
-            )
+            is_consistent = bool(subscription.partner_id) and not subscription.tenant_id
         case "platform":
             return not subscription.tenant_id and not subscription.partner_id
         case _:
             return False
+    return is_consistent and may_receive(subscription, event)
 
 
 def _receives_operational_event(subscription: Subscription, event: EventAttributes) -> bool:

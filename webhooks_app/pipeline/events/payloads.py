@@ -37,6 +37,7 @@ _READ_PAYLOADS = """
         o.attributes,
         COALESCE(e.subject, e.owner_kind || '/' || e.owner_id) AS subject,
         e.environment,
+        e.about_endpoint_id,
         o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL AS is_cancelled
     FROM webhooks_app_event e
     LEFT JOIN webhooks_app_outboxentry o
@@ -64,6 +65,7 @@ class _PayloadRow(NamedTuple):
     attributes: str | None
     subject: str | None
     environment: str
+    about_endpoint_id: int | None
     is_cancelled: bool
 
 
@@ -177,4 +179,6 @@ def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | Non
         environment=row.environment,
         replay=row.replay,
         is_cancelled=bool(is_cancelled or row.is_cancelled),
+        tenant_id=row.tenant_id,
+        about_endpoint_id=row.about_endpoint_id,
     )

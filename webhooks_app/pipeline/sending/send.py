@@ -11,6 +11,7 @@ from ...core.extensions import ExtensionError
 from ...core.formats import Content, FormatOptions, add_attributes
 from ...core.formats.traits import get_traits
 from ...core.ids import format_id
+from ...core.matching.ownership import belongs_to_owner, may_receive
 from ...core.signing import SigningError
 from ...core.states import AttemptResult
 from ...destinations import https
@@ -21,6 +22,7 @@ from ...destinations.references import resolve_config
 from ...net.request import Request
 from ...runtime.cache import ExpiringCache
 from ..reporting import tracing
+from ..scheduling.admission import EndpointSnapshot
 from ..work import MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -108,10 +110,8 @@ def prepare_message(
         return SentRequest(AttemptResult(error="endpoint_disabled"))
     if payload is None or payload.body is None:
         return SentRequest(AttemptResult(error="event_unavailable"))
-    # `chosen_by_partner` is the ID of the partner that configured the URL, if any. That URL must not receive
-    # the events from before the tenant joined the partner.
-    predates_partner = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
-    if predates_partner or now >= get_retention_deadline(delivery, endpoint, payload):
+    is_allowed = delivery.is_ping or _check_owner(endpoint, payload)
+    if not is_allowed or now >= get_retention_deadline(delivery, endpoint, payload):
         return SentRequest(AttemptResult(error="event_unavailable"))
     if config is None:
         return SentRequest(AttemptResult(error="endpoint_deleted"))
@@ -136,6 +136,20 @@ def prepare_message(
     elif delivery.started > delivery.created:
         message.unique = f"{message.event_id}/{delivery.started:.3f}"
     return PreparedMessage(config, message, payload.traceparent)
+
+
+def _check_owner(endpoint: EndpointSnapshot, payload: Payload) -> bool:
+    """Return whether the endpoint may receive the event. Another owner's event is logged as an error."""
+    is_about_endpoint = payload.about_endpoint_id == endpoint.endpoint_id
+    if may_receive(endpoint, payload, is_about_endpoint=is_about_endpoint):
+        return True
+    if not belongs_to_owner(endpoint, payload, is_about_endpoint=is_about_endpoint):
+        logger.error(
+            "Event %s was not sent to endpoint %s, because it belongs to another tenant or partner. "
+            "If the database was copied or restored, run webhooks_doctor.",
+            *(payload.event_id, endpoint.public_id),
+        )
+    return False
 
 
 def render_payload(

@@ -25,8 +25,8 @@ def refuse(*_):
 @pytest.mark.parametrize("alias", ["second", "gone"])
 def test_other_outboxes_are_pruned(alias, batch, network):
     network(OUTBOX_DATABASES=["second", "default"])
-    far_entry = waiting_entry("far", using="second", dispatched_at=timezone.now())
     _, far, _, _ = [make_event() for _ in range(4)]
+    far_entry = waiting_entry(far.public_id, using="second", dispatched_at=timezone.now())
     OutboxEntry.objects.filter(pk=far.outbox_id).delete()
     Event.objects.filter(pk=far.pk).update(outbox_alias=alias, outbox_id=far_entry.pk)
     waiting_entry("quarantined", set_aside_at=timezone.now())

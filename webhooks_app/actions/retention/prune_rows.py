@@ -284,6 +284,7 @@ class _OldEvent(NamedTuple):
     occurred_at: datetime
     outbox_alias: str | None
     outbox_id: int | None
+    public_id: str
 
 
 def prune_events(run: PruneRun) -> Batches:
@@ -359,19 +360,23 @@ def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
     An entry is deleted before its event. If the run is interrupted in between, the next run still finds the
     event. In the opposite order, nothing would refer to the remaining entry.
     """
-    by_alias: dict[str, dict[int, int]] = {}
+    by_alias: dict[str, dict[tuple[int, str], int]] = {}
     for row in rows:
         if row.outbox_alias is not None and row.outbox_id is not None:
-            by_alias.setdefault(row.outbox_alias, {})[row.outbox_id] = row.pk
+            by_alias.setdefault(row.outbox_alias, {})[row.outbox_id, row.public_id] = row.pk
     event_ids = [row.pk for row in rows if row.outbox_id is None]
     for outbox_alias, entries in by_alias.items():
         if outbox_alias in run.outbox_errors:
             continue
         with run.collect_outbox_error(outbox_alias):
-            outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
-            run.counts["outbox"] += prune_entries(outbox_alias, entries, with_value_in="dispatched_at")
-            remaining = set(outbox.values_list("pk", flat=True))
-            event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
+            outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=[key for key, _ in entries])
+            # A restored outbox reuses primary keys, so the event ID must match too.
+            keys = [
+                key for key, event_id in outbox.values_list("pk", "event_id") if (key, event_id) in entries
+            ]
+            run.counts["outbox"] += prune_entries(outbox_alias, keys, with_value_in="dispatched_at")
+            remaining = set(outbox.values_list("pk", "event_id"))
+            event_ids += [pk for entry, pk in entries.items() if entry not in remaining]
     return event_ids
 
 

@@ -26,6 +26,7 @@ __all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
 CHECKS: tuple[tuple[str, Check], ...] = (
     ("databases", database.check_databases),
     ("databases", database.check_writes),
+    ("databases", database.check_sequences),
     ("broker", environment.check_broker),
     (wake_ups.SUBJECT, wake_ups.check_wake_ups),
     ("master keys", environment.check_master_keys),

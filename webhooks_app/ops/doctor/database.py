@@ -1,4 +1,4 @@
-"""Doctor checks for database connections, versions, options, migrations and clocks."""
+"""Doctor checks for database connections, versions, options, migrations, sequences and clocks."""
 
 from collections.abc import Iterator
 from datetime import timedelta
@@ -11,8 +11,10 @@ from django.utils import timezone
 
 from ...conf import current
 from ...db import transactions
+from ...db.key_sequences import find_highest_key, read_sequence
 from ...db.optional_queries import fetch_optional_value
 from ...db.rejected_writes import READ_ONLY, find_rejection, is_read_only
+from ...models import OutboxEntry
 from .finding import Finding, failed, ok, warning
 from .mysql import inspect_mysql
 
@@ -52,6 +54,21 @@ def check_writes() -> Iterator[Finding]:
     alias = current().DATABASE
     if (name := find_rejection(alias)) not in (None, READ_ONLY):
         yield failed(f"database {alias}", f"rejects writes ({name})", REJECTED_WRITES_FIX)
+
+
+def check_sequences() -> Iterator[Finding]:
+    """Fail if new rows would get primary keys that are in use, as after a copy without the sequences."""
+    settings = current()
+    models = [model for model in apps.get_app_config(APP_LABEL).get_models() if model._meta.auto_field]
+    for alias in settings.database_aliases:
+        for model in models if alias == settings.DATABASE else [OutboxEntry]:
+            # The sequence is read last, so that a concurrent insert cannot make it appear to be behind.
+            highest_key = find_highest_key(alias, model)
+            sequence = read_sequence(alias, model)
+            if sequence is not None and sequence.last_key < highest_key:
+                message = f"the sequence {sequence.name} is behind the keys in use"
+                fix = f"Run in this database: {' '.join(sequence.build_statements(highest_key))}"
+                yield failed(f"database {alias}", message, fix)
 
 
 def _report_unsupported(subject: str, connection: Any) -> Iterator[Finding]:

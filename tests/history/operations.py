@@ -79,6 +79,7 @@ UNMEASURED = {
         "api POST consumer-pull",
         "command webhooks_run",
     ),
+    "Its job is to compare every entry of an outbox with the events.": ("command webhooks_recover_outbox",),
     "It is a client of the REST API's lists, which have workloads.": ("command webhooks_listen",),
     "Its job is to visit all tenants, endpoints, secrets or sequence counters, or those of a file.": (
         "api POST broadcast-list",

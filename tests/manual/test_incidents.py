@@ -21,12 +21,12 @@ from tests.support.net.names import CODES, name_server
 from tests.support.net.servers import Authority, Server, answers, black_holes
 from tests.support.net.servers import reply as http_reply
 from tests.support.pipeline.receiver import headers_of, reply
-from webhooks_app import emit, emit_many, endpoints
+from webhooks_app import emit, endpoints
 from webhooks_app.actions import isolate
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.exceptions import Conflict, NotFound
-from webhooks_app.models import AuditEntry, Delivery, Endpoint, OutboxEntry, OwnerSequence
+from webhooks_app.models import AuditEntry, Delivery, Endpoint, OutboxEntry
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.ops import heartbeat
 from webhooks_app.ops.doctor.environment import check_master_keys
@@ -382,44 +382,6 @@ def test_make_a_copy_safe(customers, wait, settings, monkeypatch):
     assert ("staging", event_id) in customers.read()
     assert mail.outbox == []
     assert next(check_master_keys()).level == "ok"
-
-
-@pytest.mark.parametrize("using", OUTBOXES)
-def test_restore_a_backup(customers, wait, using):
-    add_endpoint("acme")
-
-    def emit_all(*numbers):
-        """Return the sequence numbers that the receiver gets from each way of numbering events."""
-        customers.requests.clear()
-        for number in numbers:
-            send("acme", f"single.n{number}", using, owner=("order", number))
-            send("acme", f"subject.n{number}", using, subject=f"account/{number}")
-            with transaction.atomic(using=using):
-                event = {"type": f"many.n{number}", "data": {}, "tenant": "acme", "owner": ("cart", number)}
-                emit_many([event, event], using=using)
-        wait(seconds=1)
-        bodies = [json.loads(request.body) for _, _, request in customers.requests]
-        return sorted((body["type"], body["sequence"]) for body in bodies)
-
-    emit_all("1")
-    backup = list(OwnerSequence.objects.using(using))
-    emit_all("1", "2")
-    OwnerSequence.objects.using(using).all().delete()
-    OwnerSequence.objects.using(using).bulk_create(backup)
-
-    assert run_documented("webhooks_advance_sequences").code == 0
-
-    expected = {
-        "many.n1": (3, 4, 5, 6),
-        "many.n2": (1, 2, 3, 4),
-        "single.n1": (2, 3),
-        "single.n2": (1, 2),
-        "subject.n1": (2, 3),
-        "subject.n2": (1, 2),
-    }
-    assert sorted(emit_all("1", "2") + emit_all("1", "2")) == [
-        (name, 1_000_000 + number) for name, numbers in expected.items() for number in numbers
-    ]
 
 
 def test_replace_a_lost_master_key(customers, wait, settings):

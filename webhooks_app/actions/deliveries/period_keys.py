@@ -114,7 +114,8 @@ def select_entries(outbox_alias: str, period: Period, condition: Q) -> QuerySet[
     """Return outbox entries that include all that occurred or were emitted in a period.
 
     `condition` is a further filter that applies to both entries and events. An entry that was fanned out but
-    has no event can never be sent. It is included only if its key was assigned during the period.
+    has no event, as after a restore, is not sent unless an operator makes it pending again. It is included
+    only if its key was assigned during the period.
     """
     entries = OutboxEntry.objects.using(outbox_alias).filter(condition)
     is_candidate = find_key_range(outbox_alias, OutboxEntry, period.since, period.until).build_filter()

@@ -105,12 +105,10 @@ class _RelatedWrite:
         """Find the connected rows that the write can move the row from and to, and remember their states."""
         found: list[Change] = []
         for binding, watch in watches:
-            is_unrelated = self.stored is None and get_direct_key(binding, watch)
-            before = (
-                []
-                if is_unrelated
-                else find_affected([(binding, watch)], self.instance, self.using, self.stored)
-            )
+            before: list[Change] = []
+            # Rows can refer to one that is not stored yet, but not through its own foreign key.
+            if self.stored is not None or not get_direct_key(binding, watch):
+                before = find_affected([(binding, watch)], self.instance, self.using, self.stored)
             self.before[binding, watch] = before
             found += before
         for binding, watch in watches:

@@ -1,14 +1,19 @@
 """After a database has lost commits, it assigns their primary keys and revisions to other rows."""
 
+from contextlib import closing
+
 import pytest
-from django.db import connections
+import standardwebhooks
+from django.db import connections, transaction
 
 from tests.support.pipeline.driving import ALIAS, claim, committed_in_both, send, waiting
 from tests.support.pipeline.factories import EndpointFactory, emit_for
-from tests.support.pipeline.receiver import reply
+from tests.support.pipeline.receiver import headers_of, reply
+from webhooks_app import endpoints
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.record.write import release_lease
+from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
 
 
@@ -23,6 +28,58 @@ def lose_and_reuse(endpoint):
 def read_health(endpoint):
     columns = ("enabled", "blocked_at", "consecutive_failures", "delivered", "retried", "failed")
     return EndpointState.objects.values(*columns).get(pk=endpoint.pk)
+
+
+@pytest.mark.django_db
+def test_cached_endpoint_is_not_used_for_another_with_its_key(receiver):
+    lost = EndpointFactory()
+    configs = ConfigCache()
+    waiting(lost)
+    send(claim(lost), configs=configs)()
+    endpoint = lose_and_reuse(lost)
+    waiting(endpoint)
+    send(claim(endpoint), configs=configs)()
+    assert [request.url for request in receiver.requests] == [lost.url, endpoint.url]
+
+
+@pytest.mark.django_db
+def test_lease_is_not_sent_to_an_endpoint_that_has_taken_its_key(receiver):
+    lost = EndpointFactory()
+    waiting(lost)
+    lease = claim(lost)
+    lose_and_reuse(lost)
+    send(lease)()
+    assert not receiver.requests
+
+
+@pytest.mark.django_db
+def test_lost_secret_does_not_sign_after_the_rotation_is_repeated(receiver, clock):
+    endpoint = EndpointFactory()
+    configs = ConfigCache()
+    for _ in range(2):
+        clock.advance(seconds=1)
+        with transaction.atomic():
+            secret = endpoints.rotate(endpoint.public_id).secret
+            waiting(endpoint)
+            send(claim(endpoint), configs=configs)()
+            transaction.set_rollback(True)
+        request = receiver.requests[-1]
+        standardwebhooks.Webhook(secret).verify(request.body, headers_of(request))
+
+
+@pytest.mark.pg
+@committed_in_both
+def test_event_that_a_former_primary_lacks_waits(receiver, configure):
+    """Another worker has already found the outbox's new primary, and has fanned out an event from there."""
+    configure(OUTBOX_DATABASES=["default", "second"])
+    endpoint = EndpointFactory()
+    emit_for(endpoint, using="second")
+    inline.fan_out()
+    OutboxEntry.objects.using("second").all().delete()
+    with closing(connections["second"]) as outbox:
+        outbox.cursor().execute("SET default_transaction_read_only = on")
+        send(claim(endpoint))()
+    assert Delivery.objects.values_list("state", "attempts").get() == ("pending", 0)
 
 
 @pytest.mark.django_db

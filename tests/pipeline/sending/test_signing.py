@@ -314,7 +314,11 @@ def load_with(cache, endpoints, revision=1):
         missing_ids.extend(ids)
         return load_configs("default", ids)
 
-    return cache.load({endpoint.pk: revision for endpoint in endpoints}, fetch), missing_ids
+    stored = load_configs("default", [endpoint.pk for endpoint in endpoints])
+    versions = {
+        endpoint.pk: stored[endpoint.pk].version._replace(revision=revision) for endpoint in endpoints
+    }
+    return cache.load(versions, fetch), missing_ids
 
 
 def test_configuration_cache_is_bounded():

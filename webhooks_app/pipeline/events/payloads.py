@@ -8,6 +8,7 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.events.envelope import build_replay_envelope
 from ...db.batching import Result
+from ...db.rejected_writes import is_read_only
 from ...db.transactions import Tx, close_if_broken, fetch_rows, open_cursor
 from ...models.event import REPLAY_COPY_ALIAS
 from ...tenancy import resolve_retention_days
@@ -158,6 +159,10 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
                 (key, event_id): (bytes(body), traceparent, attributes, is_cancelled)
                 for key, event_id, body, traceparent, attributes, is_cancelled in tx.fetchall()
             }
+        # A former primary lacks the events that another worker has fanned out from the new one.
+        found = [row for row in rows if (row.outbox_id, row.public_id) in stored]
+        if len(found) < len(rows) and is_read_only(outbox_alias):
+            rows = found
     except (DatabaseError, InterfaceError, ConnectionDoesNotExist) as error:
         if outbox_alias in connections:
             close_if_broken(outbox_alias, error)  # The next query reconnects.

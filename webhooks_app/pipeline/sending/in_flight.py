@@ -12,7 +12,7 @@ from django.db import DataError, IntegrityError, InterfaceError, OperationalErro
 
 from ...db.transactions import run_transaction
 from ...destinations.base import SentRequest, Steps
-from ...destinations.config import EndpointConfig, load_configs
+from ...destinations.config import ConfigVersion, EndpointConfig, load_configs
 from ...exceptions import OutOfResources, ProxyUnavailable
 from ..events.payloads import build_payloads, read_payloads
 from ..events.unrenderable import mark_unrenderable
@@ -320,9 +320,12 @@ def prepare_sending(
 
 def load_lease_configs(alias: str, lease: Lease, cache: ConfigCache) -> dict[int, EndpointConfig]:
     """Return the configurations of the endpoints that the lease sends to, by ID."""
-    endpoint_ids = {delivery.endpoint_id for delivery in lease.deliveries}
-    revisions = {endpoint_id: lease.endpoints[endpoint_id].revision for endpoint_id in endpoint_ids}
-    return cache.load(revisions, lambda missing_ids: load_configs(alias, missing_ids))
+    endpoints = {delivery.endpoint_id: lease.endpoints[delivery.endpoint_id] for delivery in lease.deliveries}
+    versions = {
+        endpoint_id: ConfigVersion(endpoint.public_id, endpoint.revision, endpoint.updated_at)
+        for endpoint_id, endpoint in endpoints.items()
+    }
+    return cache.load(versions, lambda missing_ids: load_configs(alias, missing_ids))
 
 
 def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:

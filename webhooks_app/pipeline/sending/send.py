@@ -16,7 +16,7 @@ from ...core.signing import SigningError
 from ...core.states import AttemptResult
 from ...destinations import https
 from ...destinations.base import Message, SentRequest, Steps, run_steps
-from ...destinations.config import EndpointConfig
+from ...destinations.config import ConfigVersion, EndpointConfig
 from ...destinations.lookups import CredentialError
 from ...destinations.references import resolve_config
 from ...net.request import Request
@@ -213,22 +213,26 @@ class ConfigCache:
         self._cache: ExpiringCache[int, EndpointConfig] = ExpiringCache(max_entries=size)
 
     def load(
-        self, revisions: Mapping[int, int], fetch: Callable[[list[int]], Mapping[int, EndpointConfig]]
+        self,
+        versions: Mapping[int, ConfigVersion],
+        fetch: Callable[[list[int]], Mapping[int, EndpointConfig]],
     ) -> dict[int, EndpointConfig]:
-        """Return the configurations of endpoints, given their current revisions by ID.
+        """Return the configurations of endpoints, given their current versions by ID.
 
-        `fetch` is called with the IDs of those that are missing, expired or outdated.
+        `fetch` is called with the IDs of those that are missing, expired or outdated. An endpoint is omitted
+        if it no longer exists, even if another one has its ID after a failover.
         """
         self.evict_expired()
         configs = {}
-        for endpoint_id, revision in revisions.items():
+        for endpoint_id, version in versions.items():
             cached = self._cache.get(endpoint_id)
-            if cached is not None and cached.revision == revision:
+            if cached is not None and cached.version == version:
                 configs[endpoint_id] = cached
-        if missing_ids := [endpoint_id for endpoint_id in revisions if endpoint_id not in configs]:
+        if missing_ids := [endpoint_id for endpoint_id in versions if endpoint_id not in configs]:
             for endpoint_id, config in fetch(missing_ids).items():
-                configs[endpoint_id] = config
-                self._cache.set(endpoint_id, config, CONFIG_TTL_SECONDS)
+                if config.public_id == versions[endpoint_id].public_id:
+                    configs[endpoint_id] = config
+                    self._cache.set(endpoint_id, config, CONFIG_TTL_SECONDS)
         return configs
 
     def evict_expired(self) -> None:

@@ -290,6 +290,38 @@ def test_explicit_event_follows_the_events_of_earlier_saves(tables, block, pay):
     assert list(OutboxEntry.objects.order_by("id").values_list("sequence", flat=True)) == [1, 2, 3, 4, 5]
 
 
+def test_each_call_of_a_decorated_function_keeps_the_order(db):
+    @transaction.atomic(savepoint=False)
+    def place(name):
+        Group.objects.create(name=name)
+        emit("placed", name)
+
+    connect(lambda group: group.name, Group)
+    place("a")
+    place("b")
+    assert events() == [("created", "a"), ("placed", "a"), ("created", "b"), ("placed", "b")]
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [("a", ("updated", {"total": 5, "name": "a"})), ("private", ("deleted", {"total": 5, "name": "a"}))],
+)
+def test_save_does_not_hide_a_waiting_change_whose_earlier_state_is_unknown(tables, name, expected):
+    order = Order.objects.create(name="a")
+    connect(
+        lambda order: {"total": order.total, "name": order.name},
+        condition=lambda order: order.name != "private",
+        only_if_changed=True,
+        include_previous=True,
+    )
+    with transaction.atomic():
+        Order.objects.update(total=5)
+        order.refresh_from_db()
+        post_save.send(Order, instance=order, created=False)
+        rename(order, name)
+    assert events() == [expected]
+
+
 def test_without_the_setting_an_explicit_event_precedes_deferred_ones(tables):
     connect_orders()
     with override_settings(WEBHOOKS=change_setting(False)):

@@ -98,6 +98,12 @@ def test_save_that_changes_a_named_value_updates_every_row(coupon, listen, optio
     assert events() == [event] * 3
 
 
+@options
+def test_another_spelling_of_the_stored_value_takes_two_queries(coupon, options):
+    connect_orders("coupon__uses", **options)
+    assert count_queries(lambda: save(coupon, uses="0")) == 1 + 2
+
+
 def test_value_that_a_receiver_stores_after_the_write(coupon, listen):
     connect_orders()
     listen(post_save, Coupon, lambda **_: Coupon.objects.update(name="new"), last=True)

@@ -1,6 +1,7 @@
 """What a connected order with many lines adds to the project's own writes."""
 
 import random
+import sys
 import threading
 from contextlib import nullcontext
 
@@ -11,7 +12,7 @@ from django.db.models.signals import post_delete, post_save
 from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, count_queries, deferring, events
-from tests.support.connect.models import Label, Line, Option, Order, Part, Tag
+from tests.support.connect.models import Box, Item, Label, Line, Option, Order, Part, Tag
 from tests.support.pipeline.driving import in_threads
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import defer_model_events, emit, suppress_model_events
@@ -241,6 +242,44 @@ def test_moved_line_updates_both_orders(tables, settings, listen, move, has_sett
     target, _ = prepare_order(0)
     move(line, target, listen)
     assert events() == [("updated", [source.pk, 0]), ("updated", [target.pk, 1])]
+
+
+@pytest.mark.parametrize("has_setting", [False, True])
+@pytest.mark.parametrize("options", [{}, {"only_if_changed": True}])
+def test_number_that_is_assigned_to_a_text_key(tables, settings, options, has_setting):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": has_setting}
+    item = Item.objects.create(box=Box.objects.create(code="1"))
+    connect(lambda box: [box.code, box.item_set.count()], Box, related=["item_set"], **options)
+    with transaction.atomic():
+        item.box = Box.objects.create(code=2)
+        item.save()
+    assert events() == [("created", ["2", 1]), ("updated", ["1", 0])]
+
+
+def test_text_key_is_not_read_in_vain(tables):
+    item = Item.objects.create(box=Box.objects.create(code="1"))
+    connect(str, Box, related=["item_set"], events={"created": "created"})
+    assert count_queries(transaction.atomic(item.save)) == 1 + 2
+
+
+def test_work_for_an_explicit_event_does_not_grow_with_the_earlier_lines(tables, deferring):
+    def count_calls():
+        calls = []
+        sys.setprofile(lambda *_: calls.append(1))
+        try:
+            emit("line.saved", {})
+        finally:
+            sys.setprofile(None)
+        return len(calls)
+
+    connect(lambda order: order.pk, related=["lines"])
+    counts = []
+    with transaction.atomic():
+        order = Order.objects.create()
+        for _ in range(100):
+            order.lines.create()
+            counts.append(count_calls())
+    assert min(counts[-10:]) <= min(counts[10:20])
 
 
 def test_key_that_is_not_written_updates_only_the_stored_order(tables, deferring):

@@ -1,21 +1,31 @@
 """Find the connected rows that a write to a related row affects, and record their changes."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 from uuid import UUID
 
-from django.db import connections
+from django.db import connections, models
 from django.db.models import Manager, Model, Q
 
 from . import changes
 from .bindings import UPDATED, Binding
 from .instances import lock_row, read_fields
-from .recording import Change, prepare_change
+from .recording import Change
 from .relations import RowWatch, Watch, get_concrete_model
 from .saves import postpone
 
 # The values of some of a related row's fields.
 Values = Mapping[Any, Any]
+_KEY_TYPES: Final[Mapping[type, type]] = {
+    models.AutoField: int,
+    models.BigAutoField: int,
+    models.SmallAutoField: int,
+    models.IntegerField: int,
+    models.BigIntegerField: int,
+    models.PositiveIntegerField: int,
+    models.PositiveBigIntegerField: int,
+    models.UUIDField: UUID,
+}
 
 
 def lock_and_read(
@@ -51,7 +61,7 @@ def get_related_pk(model: type[Model], instance: Model) -> Any:
 def get_direct_key(binding: Binding, watch: Watch) -> Any:
     """Return the foreign key whose value is always the primary key of a connected row, if there is one."""
     key = watch.direct_key
-    if key is None or not key.db_constraint or not key.target_field.primary_key:
+    if key is None or not key.db_constraint or not key.target_field.primary_key or not _get_key_type(key):
         return None
     # A proxy, a child model or a project's base manager can have only some of the rows that the key names.
     has_all_rows = get_concrete_model(key.related_model) is binding.model and all(
@@ -60,9 +70,16 @@ def get_direct_key(binding: Binding, watch: Watch) -> Any:
     return key if has_all_rows else None
 
 
-def is_exact_key(value: object) -> bool:
-    """Return False for a value such as text, which the database can consider equal to another spelling."""
-    return type(value) in (int, UUID)
+def is_exact_value(key: Any, value: object) -> bool:
+    """Return whether a value of a direct key is spelled as the connected row's primary key is."""
+    return type(value) is _get_key_type(key)
+
+
+def _get_key_type(key: Any) -> type | None:
+    """Return None for a key such as text, which the database can consider equal to another spelling."""
+    while key.is_relation:
+        key = key.target_field
+    return _KEY_TYPES.get(type(key))
 
 
 def find_affected(
@@ -74,7 +91,7 @@ def find_affected(
         if (pk := get_related_pk(watch.model, instance)) is None:
             continue
         key = get_direct_key(binding, watch)
-        if key and stored and key in stored and (stored[key] is None or is_exact_key(stored[key])):
+        if key and stored and key in stored and (stored[key] is None or is_exact_value(key, stored[key])):
             found += [] if stored[key] is None else [build_change(binding, watch, stored[key])]
         else:
             found += find_changes(binding, watch, watch.build_affected_filter(pk), using)
@@ -99,7 +116,7 @@ def build_change(binding: Binding, watch: Watch, pk: Any, instance: Model | None
 
 def prepare_changes(found: Iterable[Change], using: str) -> None:
     for change in _sort_for_locking(found):
-        prepare_change(change.binding, change.pk, using, change.instance)
+        changes.prepare(change.binding, change.pk, using, change.instance)
 
 
 def record_changes(found: Iterable[Change], using: str) -> None:

@@ -27,7 +27,7 @@ class _Block(NamedTuple):
     """An open block that defers. `depth` is its position among the connection's atomic blocks."""
 
     depth: int
-    deferred: changes.DeferredChanges
+    deferral: changes.Deferral
 
 
 # An `Atomic` instance cannot hold this state, because all calls of a decorated function share it.
@@ -57,8 +57,8 @@ def _wrap_enter(enter: Callable[[Any], None]) -> Callable[[Any], None]:
         is_outermost = not (atomic._from_testcase or is_in_transaction(connection.alias))
         enter(atomic)
         if is_outermost and defers_every_transaction():
-            deferred = changes.start_deferring(connection.alias)
-            _blocks[connection] = _Block(len(connection.atomic_blocks), deferred)
+            deferral = changes.start_deferring(connection.alias)
+            _blocks[connection] = _Block(len(connection.atomic_blocks), deferral)
 
     setattr(enter_and_defer, _MARK, True)
     return enter_and_defer
@@ -74,7 +74,7 @@ def _wrap_exit(leave: Callable[..., None]) -> Callable[..., None]:
             changes.stop_deferring(connection.alias)
             try:
                 if exc_type is None:
-                    changes.record_deferred(block.deferred, connection.alias)
+                    changes.record_deferred(block.deferral, connection.alias)
             except BaseException:
                 leave(atomic, *sys.exc_info())
                 raise

@@ -7,12 +7,13 @@ A rollback to a savepoint also restores the queue.
 
 from collections.abc import Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db.models import Model
 
 from .bindings import CREATED, UPDATED, Binding, rank_bindings
 from .history import (
@@ -23,7 +24,7 @@ from .history import (
     simulate_transaction,
 )
 from .instances import lock_row
-from .recording import Change, has_open_event, record_change
+from .recording import Change, has_open_event, prepare_change, record_change
 from .relations import get_concrete_model
 from .schemas import activate_tenant, get_active_tenant, get_schema
 
@@ -36,13 +37,22 @@ class _Row(NamedTuple):
     schema: str | None
 
 
-# The row of each deferred change, in order, with the tenant that django-tenants had activated for it.
-DeferredChanges = list[tuple[_Row, Any]]
+@dataclass(eq=False)
+class Deferral:
+    """One run of a deferred block.
+
+    Attributes:
+        rows: The row of each change, in order, with the tenant that django-tenants had activated for it.
+    """
+
+    rows: list[tuple[_Row, Any]] = field(default_factory=list)
+
+
 # None marks the point up to which a row's changes have been recorded.
 _queues: TransactionHistory[Change | None] = TransactionHistory()
-# The changes of each connection that is in a deferred block.
-_deferred: WeakKeyDictionary[Any, DeferredChanges] = WeakKeyDictionary()
-# The number of those changes that `flush_waiting()` has handled.
+# The connections that are in a deferred block.
+_deferrals: WeakKeyDictionary[Any, Deferral] = WeakKeyDictionary()
+# For each deferral, the number of its changes that `flush_waiting()` has handled.
 _flushed_counts: TransactionHistory[int] = TransactionHistory()
 
 
@@ -70,28 +80,28 @@ def defer(using: str) -> Iterator[None]:
     if is_deferring(using):
         yield
         return
-    deferred = start_deferring(using)
-    with finally_unless_rolled_back(using, lambda: record_deferred(deferred, using)):
+    deferral = start_deferring(using)
+    with finally_unless_rolled_back(using, lambda: record_deferred(deferral, using)):
         try:
             yield
         finally:
             stop_deferring(using)
 
 
-def start_deferring(using: str) -> DeferredChanges:
+def start_deferring(using: str) -> Deferral:
     """Keep changes in the queue. The caller must pass the result to `record_deferred()` before the commit."""
-    deferred = _deferred[connections[using]] = []
-    return deferred
+    deferral = _deferrals[connections[using]] = Deferral()
+    return deferral
 
 
 def stop_deferring(using: str) -> None:
     """Record further changes immediately."""
-    _deferred.pop(connections[using], None)
+    _deferrals.pop(connections[using], None)
 
 
 def is_deferring(using: str) -> bool:
     """Return whether the caller is inside a deferred block."""
-    return connections[using] in _deferred
+    return connections[using] in _deferrals
 
 
 def ensure_transaction(using: str) -> AbstractContextManager[Any]:
@@ -109,12 +119,19 @@ def _simulate_atomic_block(using: str) -> Iterator[None]:
         yield
 
 
+def prepare(binding: Binding, pk: Any, using: str, instance: Model | None) -> None:
+    """Remember a row's state before a write, if its event depends on that."""
+    if binding.compares_states:
+        has_change = is_deferring(using) and is_waiting(binding, pk, using)
+        prepare_change(binding, pk, using, instance, is_waiting=has_change)
+
+
 def enqueue(change: Change, using: str) -> None:
     """Queue a change. The caller must call `flush()` for its row in the same transaction."""
     row = _identify(change.binding, change.pk, using)
     _queues.add(using, _build_key(row), change)
-    if (deferred := _deferred.get(connections[using])) is not None:
-        deferred.append((row, get_active_tenant(using)))
+    if deferral := _deferrals.get(connections[using]):
+        deferral.rows.append((row, get_active_tenant(using)))
 
 
 def is_waiting(binding: Binding, pk: Any, using: str) -> bool:
@@ -140,35 +157,42 @@ def flush_waiting(using: str) -> None:
 
     Changes that only update an event keep waiting, because that event already has its place.
     """
-    deferred = _deferred.get(connections[using], [])
-    start = next(_flushed_counts.newest_first(using, None), 0) if deferred else 0
-    if start == len(deferred):
+    deferral = _deferrals.get(connections[using])
+    if deferral is None:
         return
-    _flushed_counts.add(using, None, len(deferred))  # A serializer can call `emit()` too.
+    start = next(_flushed_counts.newest_first(using, deferral), 0)
+    if start == len(deferral.rows):
+        return
+    _flushed_counts.add(using, deferral, len(deferral.rows))  # A serializer can call `emit()` too.
     try:
-        record_deferred(deferred[start:], using, keeps_amendments=True)
+        _record_rows(dict(deferral.rows[start:]), using, keeps_amendments=True)
     except Exception:
-        _flushed_counts.add(using, None, start)
+        _flushed_counts.add(using, deferral, start)
         raise
 
 
-def record_deferred(deferred: DeferredChanges, using: str, *, keeps_amendments: bool = False) -> None:
+def record_deferred(deferral: Deferral, using: str) -> None:
     """Record the queued changes of each row once, in the order in which the rows first changed."""
-    if not deferred or transaction.get_rollback(using):
+    _record_rows(dict(deferral.rows), using, keeps_amendments=False)
+
+
+def _record_rows(tenants: dict[_Row, Any], using: str, *, keeps_amendments: bool) -> None:
+    if not tenants or transaction.get_rollback(using):
         return
-    tenants = dict(deferred)
     locked = _lock_in_fixed_order(tenants, using)
     for row, tenant in tenants.items():
         with activate_tenant(tenant, using):
-            if keeps_amendments and _needs_only_amendment(row, using):
-                continue
+            is_kept = keeps_amendments and _needs_only_amendment(row, using)
             changes = _take(row, using)
+            if is_kept:
+                _put_back(
+                    row, _merge_indirect(changes), using
+                )  # The next call must not visit them all again.
+                continue
             try:
                 _record_all(_merge_saves(changes), using, is_locked=row in locked)
             except Exception:
-                # The project can catch the error and commit, which must not lose the event.
-                for change in changes:
-                    _queues.add(using, _build_key(row), change)
+                _put_back(row, changes, using)  # The project can catch the error, and commit.
                 raise
 
 
@@ -214,6 +238,11 @@ def _take(row: _Row, using: str) -> list[Change]:
     return changes
 
 
+def _put_back(row: _Row, changes: list[Change], using: str) -> None:
+    for change in changes:
+        _queues.add(using, _build_key(row), change)
+
+
 def _merge_saves(changes: list[Change]) -> list[Change]:
     """Replace each binding's saves with its last one, which counts as a creation if any of them was."""
     saves: dict[Binding, Change] = {}
@@ -227,15 +256,21 @@ def _merge_saves(changes: list[Change]) -> list[Change]:
     return [*saves.values(), *(change for change in changes if change.is_indirect)]
 
 
+def _merge_indirect(changes: list[Change]) -> list[Change]:
+    """Return one indirect change for each binding, because they all need the same single update."""
+    indirect: dict[Binding, Change] = {}
+    for change in changes:
+        if change.is_indirect and (change.binding not in indirect or not change.is_recheck):
+            indirect[change.binding] = change
+    return list(indirect.values())
+
+
 def _record_all(changes: list[Change], using: str, *, is_locked: bool = False) -> None:
     """Record the saves in order, and then the indirect changes, unless a save's event has included them."""
-    indirect: dict[Binding, Change] = {}
     is_written: dict[Binding, bool] = {}
     for change in changes:
         if not change.is_indirect:
             is_written[change.binding] = record_change(change, using)
-        elif change.binding not in indirect or not change.is_recheck:
-            indirect[change.binding] = change
-    for binding, change in indirect.items():
-        if not is_written.get(binding):
+    for change in _merge_indirect(changes):
+        if not is_written.get(change.binding):
             record_change(change, using, is_locked=is_locked)

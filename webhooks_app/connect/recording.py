@@ -157,9 +157,14 @@ def _find_last_entry(binding: Binding, pk: Any, using: str, *, any_table: bool =
     return None
 
 
-def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
-    """Lock a row and remember its state before a write, if the binding compares states."""
-    if not binding.compares_states or _find_last_entry(binding, pk, using):
+def prepare_change(
+    binding: Binding, pk: Any, using: str, instance: Model | None, *, is_waiting: bool
+) -> None:
+    """Lock a row and remember its state before a write, unless that is known.
+
+    `is_waiting` means that the row has a deferred change, which the state then already includes.
+    """
+    if _find_last_entry(binding, pk, using):
         return
     row = load_row(binding.model, pk, using, lock=True)
     if row is None:
@@ -171,7 +176,7 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
         snapshot = take_snapshot(
             binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
         )
-        _remember(_Entry(binding, pk, snapshot), using)
+        _remember(_Entry(binding, pk, replace(snapshot, is_comparable=not is_waiting)), using)
 
 
 def has_open_event(binding: Binding, pk: Any, using: str) -> bool:

@@ -21,7 +21,7 @@ from .affected import (
     find_changes,
     get_direct_key,
     get_related_pk,
-    is_exact_key,
+    is_exact_value,
     lock_and_read,
     prepare_changes,
     record_changes,
@@ -67,9 +67,7 @@ class _RelatedWrite:
     def expect_update(self, values: Values) -> None:
         """Prepare the watches for which it would be too late after an `UPDATE` statement with `values`."""
         stored = self.stored or {}
-        changed = {
-            key for key, value in values.items() if key in stored and _differs(key, stored[key], value)
-        }
+        changed = {key for key in stored.keys() & values.keys() if _may_change(key, stored[key], values[key])}
         changed |= {key for key in stored if key.generated}
         self._prepare(
             [
@@ -118,7 +116,7 @@ class _RelatedWrite:
 
     def _find_destination(self, binding: Binding, watch: Watch) -> list[Change]:
         key = get_direct_key(binding, watch)
-        if key and is_exact_key(pk := getattr(self.instance, key.attname)):
+        if key and is_exact_value(key, pk := getattr(self.instance, key.attname)):
             return [build_change(binding, watch, pk)]
         destination = watch.build_destination_filter(self.instance)
         return find_changes(binding, watch, destination, self.using) if destination else []
@@ -209,6 +207,15 @@ def _is_certain_insert(instance: Model, options: Mapping[str, Any]) -> bool:
     meta = get_concrete_model(type(instance))._meta
     has_generated_key = instance._state.adding and meta.pk.has_default() and not options.get("force_update")
     return not meta.parents and bool(options.get("force_insert") or has_generated_key)
+
+
+def _may_change(key: Any, stored: Any, assigned: Any) -> bool:
+    """An assigned value can be an expression, or another spelling such as "5" for 5."""
+    if hasattr(assigned, "resolve_expression"):
+        return True
+    return _differs(key, stored, assigned) and _differs(
+        key, key.get_prep_value(stored), key.get_prep_value(assigned)
+    )
 
 
 def _differs(key: Any, old: Any, new: Any) -> bool:

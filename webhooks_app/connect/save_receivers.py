@@ -11,7 +11,6 @@ from .attributes import has_related_rows_in_memory
 from .bindings import UPDATED, get_watches
 from .instances import get_database
 from .overrides import defer_until_save_returns, track_override
-from .recording import prepare_change
 from .related_saves import track_related_write
 from .relations import RowWatch, Watch
 from .saves import can_emit, get_own_bindings, track_save
@@ -46,7 +45,7 @@ def around_write(
         for binding in bindings:
             needs_state = binding.compares_states and not binding.is_suppressed
             if needs_state and (pk := binding.get_pk(instance)) is not None:
-                prepare_change(binding, pk, using, instance)
+                changes.prepare(binding, pk, using, instance)
         with track_save(bindings, instance, using):
             return write(*args, **kwargs)
 

@@ -51,6 +51,7 @@ class Snapshot:
         with_deleted_object: For a row that fails the condition only because its loaded object was deleted,
             the snapshot with that object. Receivers were not notified of that deletion.
         awaits_object: Whether the row fails the condition while an unsaved object in `related` is hidden.
+        is_comparable: False if it includes a change that receivers have not been notified of.
     """
 
     is_included: bool
@@ -58,6 +59,7 @@ class Snapshot:
     stored_data: Any = None
     with_deleted_object: "Snapshot | None" = None
     awaits_object: bool = False
+    is_comparable: bool = True
 
 
 EXCLUDED: Final = Snapshot(is_included=False)
@@ -261,7 +263,7 @@ def with_previous_values(binding: Binding, draft: Draft, before: Snapshot | None
 
 def _pair_versions(before: Snapshot | None, after: Snapshot) -> list[tuple[Any, Any]]:
     """Return the old and the new data, without and with attributes. Other recipients' data is not used."""
-    if before is None or before.draft is None or after.draft is None:
+    if before is None or not before.is_comparable or before.draft is None or after.draft is None:
         return []
     if _get_audience(before.draft) != _get_audience(after.draft):
         return []

@@ -50,6 +50,14 @@ class Part(Base):
     order = models.ForeignKey(Order, models.CASCADE)
 
 
+class Box(Base):
+    code = models.CharField(primary_key=True, max_length=10)
+
+
+class Item(Base):
+    box = models.ForeignKey(Box, models.CASCADE)
+
+
 class Option(Base):
     line = models.ForeignKey(Line, models.CASCADE)
 

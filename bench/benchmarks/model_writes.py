@@ -13,7 +13,7 @@ from rest_framework import serializers
 
 import webhooks_app
 from bench.benchmarks import Run
-from bench.models import Item, PlainItem, PlainPurchase, Purchase
+from bench.models import Item, Label, PlainItem, PlainPurchase, Purchase
 from bench.results import Result, at_most
 from bench.usage import resident_mb
 from webhooks_app.conf import Settings
@@ -66,10 +66,10 @@ def order_writes(run: Run) -> Iterator[Result]:
 
 
 def import_rows(run: Run) -> Iterator[Result]:
-    """Create many orders in one transaction with DEFER_MODEL_EVENTS, and ten times as many."""
+    """Create many small rows in one transaction with DEFER_MODEL_EVENTS, and ten times as many."""
     count = run.size(100_000, 1_000)
     with run.stage(), _configure("deferred"):
-        _connect()
+        webhooks_app.connect_model(Label, events={"created": "label.created"}, serializer=_serialize_label)
         _import(100)
         small_seconds, _ = _import(count // 10)
         before_mb = resident_mb(os.getpid())
@@ -92,6 +92,10 @@ def _connect() -> None:
         tenant="account",
         owner=lambda order: order,
     )
+
+
+def _serialize_label(label: Label) -> dict[str, Any]:
+    return {"id": label.pk, "name": label.name}
 
 
 def _configure(variant: str) -> override_settings:
@@ -163,6 +167,6 @@ def _import(count: int) -> tuple[float, float]:
     started = time.process_time()
     with transaction.atomic():
         transaction.on_commit(lambda: memory.append(resident_mb(os.getpid())))
-        for _ in range(count):
-            Purchase.objects.create()
+        for number in range(count):
+            Label.objects.create(name=str(number))
     return time.process_time() - started, memory[0]

@@ -185,9 +185,8 @@ def _record_rows(tenants: dict[_Row, Any], using: str, *, keeps_amendments: bool
             is_kept = keeps_amendments and _needs_only_amendment(row, using)
             changes = _take(row, using)
             if is_kept:
-                _put_back(
-                    row, _merge_indirect(changes), using
-                )  # The next call must not visit them all again.
+                # They are merged, so that the next `emit()` does not visit them all again.
+                _put_back(row, _merge_indirect(changes), using)
                 continue
             try:
                 _record_all(_merge_saves(changes), using, is_locked=row in locked)

@@ -142,7 +142,7 @@ def around_table_write(
 
 
 def _flush_before_raw_save(model: type[Model], instance: Model, using: str) -> None:
-    """Record the state that a `pre_save` receiver has reported, as the manual's for django-reversion does."""
+    """Record the waiting changes, so that the condition can be compared with the row's earlier state."""
     for binding in get_own_bindings(model, instance):
         if binding.compares_states:
             changes.flush_now(binding, binding.get_pk(instance), using)

@@ -2,11 +2,13 @@
 
 import pytest
 from django.db import connections, transaction
+from django.utils import timezone
 
 from tests.support.pipeline.driving import committed_in_both, in_threads
 from tests.support.waiting import wait_for
 from webhooks_app.db import switchover
-from webhooks_app.worker import senders, threads
+from webhooks_app.models import Job
+from webhooks_app.worker import jobs, senders, threads
 
 pytestmark = [pytest.mark.pg, committed_in_both]
 
@@ -76,3 +78,21 @@ def test_broker_thread_leaves_the_connection_of_an_extension():
     finally:
         pool.close()
     assert sessions[1]
+
+
+def test_job_thread_leaves_a_read_only_outbox_between_batches(configure, monkeypatch):
+    def run_batch(alias, job_id):
+        sessions.append(sessions[0].closed if sessions else make_read_only("second"))
+        return len(sessions) < 2
+
+    configure(OUTBOX_DATABASES=["default", "second"])
+    monkeypatch.setattr(jobs, "run_batch", run_batch)
+    Job.objects.create(public_id="job_1", kind=Job.Kind.BROADCAST, created_at=timezone.now())
+    sessions = []
+    thread = jobs.JobThread()
+    try:
+        thread.wake()
+        wait_for(lambda: len(sessions) >= 2)
+    finally:
+        thread.stop()
+    assert sessions[1] is True

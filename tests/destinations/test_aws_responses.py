@@ -4,6 +4,7 @@ import hmac
 import json
 from base64 import b64encode
 from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import md5, sha256
 from typing import Any
 from urllib.parse import urlsplit
@@ -156,6 +157,19 @@ def test_eventbridge_bus_is_checked_if_permitted(monkeypatch: Any, code: str, er
     monkeypatch.setattr(https, "transport", lambda: service)
     assert errors(send(config, [event(1)]) + send(config, [event(2)])) == [error] * 2
     assert sum(b"Entries" not in request.body for request in service.asked) == checks
+
+
+def test_eventbridge_bus_is_checked_again_if_a_lost_revision_names_another(monkeypatch: Any):
+    def respond(request: Request) -> AttemptResult:
+        if b"Entries" in request.body:
+            return json_response(200, {"Entries": [{"EventId": "e"}]})(request)
+        is_missing = b"typo" in request.body
+        return json_response(400 if is_missing else 200, as_json("ResourceNotFoundException"))(request)
+
+    monkeypatch.setattr(https, "transport", lambda: Service(respond))
+    lost = SqsCase().config(EVENTS.replace("default", "orders"))
+    config = replace(lost, url=EVENTS.replace("default", "typo"))
+    assert errors(send(lost, [event(1)]) + send(config, [event(2)])) == ["", "target_missing"]
 
 
 def test_event_that_fails_a_request_is_isolated(monkeypatch: Any):

@@ -9,9 +9,11 @@ from django.db import connections, transaction
 from tests.support.pipeline.driving import ALIAS, claim, committed_in_both, send, waiting
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import headers_of, reply
-from webhooks_app import endpoints
+from webhooks_app import broadcast, endpoints
+from webhooks_app.db.transactions import db_now, open_cursor
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.fan_out.entries import quarantine_entry, read_entries
 from webhooks_app.pipeline.record.write import release_lease
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
@@ -101,10 +103,15 @@ def test_waiting_result_is_not_recorded_for_other_rows(receiver, status):
 
 @pytest.mark.pg
 @committed_in_both
-def test_entry_with_a_reused_key_is_not_marked_as_dispatched(receiver, configure, monkeypatch):
+@pytest.mark.parametrize("lost", ["event", "broadcast"])
+def test_entry_with_a_reused_key_is_not_taken_for_the_lost_one(receiver, configure, monkeypatch, lost):
     configure(OUTBOX_DATABASES=["default", "second"])
     endpoint = EndpointFactory()
-    emit_for(endpoint, using="second")
+    if lost == "event":
+        emit_for(endpoint, using="second")
+    else:
+        with transaction.atomic(using="second"):
+            broadcast("terms.updated", {}, using="second")
     entries = OutboxEntry.objects.using("second")
     lost_key = entries.get().pk
     run_transaction = batch.run_transaction
@@ -122,3 +129,17 @@ def test_entry_with_a_reused_key_is_not_marked_as_dispatched(receiver, configure
     inline.run()
     inline.run()
     assert new_events[0].id in {dict(request.headers)["webhook-id"] for request in receiver.requests}
+
+
+@pytest.mark.django_db
+def test_entry_with_a_reused_key_is_not_quarantined(receiver):
+    endpoint = EndpointFactory()
+    emit_for(endpoint)
+    with open_cursor(ALIAS) as tx:
+        [lost] = read_entries(tx, [OutboxEntry.objects.get().pk], same_database=True)
+    OutboxEntry.objects.all().delete()
+    [event] = emit_for(endpoint)
+    OutboxEntry.objects.update(id=lost.id)
+    quarantine_entry(ALIAS, lost, db_now(ALIAS))
+    inline.run()
+    assert receiver.ids(endpoint) == [event.id]

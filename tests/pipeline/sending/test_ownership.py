@@ -17,6 +17,7 @@ from webhooks_app.core.formats.mcp import CURSOR_PREFIX
 from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Delivery, Event, Tenant
 from webhooks_app.pages.sent_requests import RequestDisplay
+from webhooks_app.pipeline.fan_out import batch, match
 from webhooks_app.pipeline.sending.manual import send_now
 from webhooks_app.worker import inline
 
@@ -189,3 +190,16 @@ def test_pending_events_arrive_after_the_tenant_changes_partners(receiver, wait,
     expected = [both, both, [before.id], [after.id] if new_partner else []]
     assert [sorted(receiver.ids(hook)) for hook in hooks] == [sorted(ids * 2) for ids in expected]
     assert "another tenant" not in caplog.text
+
+
+@pytest.mark.parametrize("new_partner", ["south", None])
+def test_event_keeps_its_partner_between_the_batches_of_its_fan_out(receiver, wait, monkeypatch, new_partner):
+    hooks = [add_endpoint(owner, owner) for owner in ("tenant", "platform", "partner")]
+    south = endpoints.create("https://hooks.example.com/south", ["*"], partner="south").endpoint
+    monkeypatch.setattr(batch, "plan_batch", lambda items, found: match.plan_batch(items, found, 1))
+    [event] = emit_for("acme")
+    assert batch.fan_out_batch("default", "default").has_more
+    Tenant.objects.filter(id="acme").update(partner_id=new_partner)
+    wait(seconds=1)
+    assert [receiver.ids(hook) for hook in hooks] == [[event.id]] * 3
+    assert not Delivery.objects.filter(endpoint=south).exists()

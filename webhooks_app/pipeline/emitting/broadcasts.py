@@ -15,11 +15,8 @@ from django.db.models import Max, QuerySet
 from ...conf import current
 from ...core.events.envelope import split_parts
 from ...db import transactions
-from ...db.outbox import delete_by_id
-from ...db.transactions import run_transaction
 from ...ids import new_id
 from ...models import AuditEntry, Endpoint, Job, OutboxEntry
-from .. import publisher
 from .emit import Draft, append_to_outbox
 
 # The type of the outbox entry. Its prefix is reserved, so no event has this type.
@@ -60,12 +57,6 @@ def store_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
     """Store the jobs of these entries, in the fan-out transaction."""
     for entry in select_job_entries(outbox_alias).filter(pk__in=entry_ids):
         store_job_of_entry(entry)
-
-
-def start_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
-    """Delete the entries and wake the workers, after the jobs have been committed."""
-    run_transaction(outbox_alias, lambda tx: delete_by_id(tx, entry_ids))
-    publisher.wake(publisher.RUN_JOBS)
 
 
 def store_job_of_entry(entry: OutboxEntry) -> None:

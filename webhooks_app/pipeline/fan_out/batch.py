@@ -21,8 +21,10 @@ from django.db import InterfaceError, OperationalError, connections, transaction
 from ...conf import current
 from ...db import transactions
 from ...db.locks import OPERATIONAL_LOCK_NAME, get_fan_out_lock_name, request_lock, try_lock
+from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
 from ...tenancy import has_tenancy_backend
+from .. import publisher
 from ..delays.withdrawal import apply_cancellations
 from ..emitting import broadcasts
 from ..emitting.deduplication import rename_collisions
@@ -306,7 +308,8 @@ def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns
     if batch.duplicate_ids:
         _update_entries(outbox_alias, batch, lambda tx: delete_duplicates(tx, batch.duplicate_ids))
     if batch.broadcast_ids:
-        broadcasts.start_jobs(outbox_alias, batch.broadcast_ids)
+        _update_entries(outbox_alias, batch, lambda tx: delete_by_id(tx, batch.broadcast_ids))
+        publisher.wake(publisher.RUN_JOBS)
     listeners.queue_calls(outbox_alias, batch.planned)
     _trace(batch.planned, started_ns)
     # This runs after the commit, so that signal receivers cannot delay fan-out or see a rolled-back change.
@@ -425,9 +428,12 @@ def _classify_entries(
             quarantined.append((entry, row))
         elif row is not None and row.finished:
             finished.append(entry.id)
-        elif entry.tenant_id in partners:
-            partner = partners[entry.tenant_id]
-            items.append(Item.from_entry(entry, partner, row.key if row else None, row.after if row else 0))
+        elif entry.tenant_id not in partners:
+            continue
+        elif row is None:
+            items.append(Item.from_entry(entry, partners[entry.tenant_id], None, 0))
+        else:  # The event stays with its partner, even if the tenant has changed partners since.
+            items.append(Item.from_entry(entry, row.partner_id, row.key, row.after))
     return items, finished, quarantined
 
 

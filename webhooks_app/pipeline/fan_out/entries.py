@@ -183,14 +183,14 @@ def record_failure(outbox_alias: str, entry: Entry, error: Exception, now: datet
     """Count a failed fan-out. The third failure quarantines the entry, so that it cannot block others."""
     logger.error("Fan-out of event %s failed: %s", entry.event_id, type(error).__name__, exc_info=error)
     if run_transaction(
-        outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, quarantine_after=MAX_FAILURES)
+        outbox_alias, lambda tx: _increment_failures(tx, entry, now, quarantine_after=MAX_FAILURES)
     ):
         _report_quarantine(outbox_alias, entry, f"after {MAX_FAILURES} failed fan-outs")
 
 
 def quarantine_entry(outbox_alias: str, entry: Entry, now: datetime) -> None:
     """Quarantine an entry immediately, because a different event already has its event ID."""
-    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, quarantine_after=0)):
+    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry, now, quarantine_after=0)):
         _report_quarantine(outbox_alias, entry, "because another event has its ID")
 
 
@@ -201,17 +201,23 @@ def _report_quarantine(outbox_alias: str, entry: Entry, reason: str) -> None:
     entry_set_aside.send_robust(sender=OutboxEntry, event_id=entry.event_id, outbox_alias=outbox_alias)
 
 
-def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, quarantine_after: int) -> bool:
-    """Count a failure, and return whether the entry was quarantined as a result."""
+def _increment_failures(tx: Tx, entry: Entry, now: datetime, *, quarantine_after: int) -> bool:
+    """Count a failure, and return whether the entry was quarantined as a result.
+
+    The event ID must match too, because a failover can give the entry's key to another event.
+    """
     tx.execute(
         """
         UPDATE webhooks_app_outboxentry
         SET failures = failures + 1
         WHERE id = %(id)s
+            AND event_id = %(event_id)s
             AND set_aside_at IS NULL
         """,
-        {"id": entry_id},
+        {"id": entry.id, "event_id": entry.event_id},
     )
+    if not tx.rowcount:
+        return False
     tx.execute(
         """
         UPDATE webhooks_app_outboxentry
@@ -220,7 +226,7 @@ def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, quarantine_afte
             AND set_aside_at IS NULL
             AND failures >= %(quarantine_after)s
         """,
-        {"now": now, "id": entry_id, "quarantine_after": quarantine_after},
+        {"now": now, "id": entry.id, "quarantine_after": quarantine_after},
     )
     return bool(tx.rowcount)
 

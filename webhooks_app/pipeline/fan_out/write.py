@@ -214,11 +214,13 @@ class ExistingEvent:
         key: the primary key.
         finished: the event's fan-out is complete.
         after: the endpoint ID after which a partial fan-out resumes.
+        partner_id: the tenant's partner when the fan-out began.
     """
 
     key: int
     outbox_alias: str | None
     outbox_id: int | None
+    partner_id: str | None
     finished: bool
     after: int
     has_payload: bool
@@ -236,6 +238,7 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
             id,
             outbox_alias,
             outbox_id,
+            partner_id,
             fanned_out_at IS NOT NULL AS finished,
             fan_out_cursor,
             body IS NOT NULL OR outbox_alias IS NOT NULL AS has_payload
@@ -245,8 +248,8 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
         {"ids": tx.dialect.values_table({"known": "text"}, [(known,) for known in sorted(public_ids)])},
     )
     return {
-        public_id: ExistingEvent(key, outbox_alias, outbox_id, bool(finished), cursor, bool(has_payload))
-        for public_id, key, outbox_alias, outbox_id, finished, cursor, has_payload in tx.fetchall()
+        public_id: ExistingEvent(key, alias, outbox_id, partner_id, bool(finished), cursor, bool(has_payload))
+        for public_id, key, alias, outbox_id, partner_id, finished, cursor, has_payload in tx.fetchall()
     }
 
 

@@ -26,10 +26,12 @@ class Sender:
 
     Attributes:
         arrivals: The number of requests by connection.
+        dead: The connections on which the server no longer responds.
     """
 
     def __init__(self, serve, authority, **options):
         self.arrivals = Counter()
+        self.dead = set()
         context = authority.context(HOST)
         context.set_alpn_protocols(["h2", "http/1.1"])
         self.server = serve(speaks_http2(self._respond), context=context)
@@ -38,7 +40,7 @@ class Sender:
 
     def _respond(self, h2, stream_id, request):
         self.arrivals[h2] += 1
-        if request[0][":path"] != "/hangs":
+        if request[0][":path"] != "/hangs" and h2 not in self.dead:
             h2.send_headers(stream_id, [(":status", "200")], end_stream=True)
 
     def send(self, count, **changes):
@@ -141,12 +143,21 @@ def test_waiting_requests_fail_if_the_host_is_down(start_sender):
 
 
 @pytest.mark.slow
-def test_timeout_retires_only_its_own_connection(start_sender, ignore_interruptions):
+def test_timeout_keeps_the_other_busy_connections(start_sender, ignore_interruptions):
     sender = start_sender()
-    sender.send(CONNECTIONS)
+    sender.hold(CONNECTIONS)
     assert sender.send(1, path="/hangs", total_timeout=2 * SHORT_TIMEOUT) == {"timeout": 1}
     sender.hold(CONNECTIONS)
     assert sender.server.connections == CONNECTIONS + 1
+
+
+@pytest.mark.long
+def test_idle_connections_that_died_together_cost_one_timeout(start_sender, ignore_interruptions):
+    sender = start_sender()
+    sender.send(CONNECTIONS)
+    sender.dead = set(sender.arrivals)
+    assert sender.send(1, total_timeout=2 * SHORT_TIMEOUT) == {"timeout": 1}
+    assert sender.send(CONNECTIONS) == {"": CONNECTIONS}
 
 
 @pytest.mark.long

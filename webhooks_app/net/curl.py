@@ -566,8 +566,11 @@ class Loop:
         seconds = transfer.request.total_timeout / 2
         is_silent = any(check_silence(fd, seconds) for fd in self._find_sockets(host, [transfer]))
         if is_silent and transfer.generation == transfer.group.generation:
-            transfer.group.generation += 1
-            # A host's connections tend to die together, and each would otherwise cost a timeout.
+            # A host's connections tend to die together, and each would otherwise cost a timeout. The idle
+            # ones cannot be checked, so they are replaced too.
+            for group in host.groups.values():
+                if group is transfer.group or not host.group_sizes[group.number]:
+                    group.generation += 1
             others = [other for other in self._active_transfers if other.host is host and other.was_sent]
             for fd in self._find_sockets(host, others):
                 check_silence(fd, seconds)

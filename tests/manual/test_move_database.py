@@ -9,6 +9,7 @@ from datetime import timedelta
 from unittest.mock import patch
 
 import pytest
+from django.core.management import CommandError, call_command
 from django.db import OperationalError, connections, transaction
 from django.utils import timezone
 
@@ -29,6 +30,8 @@ from webhooks_app.models import Attempt, Delivery, Endpoint, Event, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.fan_out.match import plan_batch
 from webhooks_app.repairs import withdraw_events
+from webhooks_app.tenants import remove_tenant
+from webhooks_app.worker import inline
 
 __all__ = ["databases"]
 
@@ -372,6 +375,24 @@ def test_recovery_respects_what_only_the_delivery_database_records(databases, re
     endpoints.resume(endpoint)
     wait(seconds=1)
     assert receiver.requests == []
+
+
+def test_recovery_waits_for_a_repeated_erasure(databases, receiver, wait):
+    endpoints.create("https://hooks.example.com/platform", ["order.*"])
+    restore = databases.back_up("default")
+    send("acme", using="second")
+    kept = send("globex", using="second")
+    wait(seconds=0)
+    restore()
+    receiver.requests.clear()
+
+    remove_tenant("acme")
+    with pytest.raises(CommandError, match="an erasure or a withdrawal has not finished"):
+        call_command("webhooks_recover_outbox", "--yes")
+    inline.run_jobs()
+    confirm(manage("webhooks_recover_outbox"))
+    wait(seconds=1)
+    assert receiver.ids() == kept
 
 
 def test_interrupted_recovery_can_be_repeated(databases, receiver, wait, monkeypatch):

@@ -6,14 +6,18 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NamedTuple
 
+from django.db import DatabaseError
+
 from .. import conf
 from ..db.key_sequences import find_highest_key, read_sequence
+from ..db.optional_queries import is_rejection
 from ..db.transactions import Tx, run_transaction
 from ..exceptions import Conflict
-from ..models import Delivery, Event, OutboxEntry
+from ..models import Delivery, Event, Job, OutboxEntry
 from ..pipeline import publisher
 from .access import audit
 from .access.actor import Actor, require_operator
+from .jobs.job import ACTIVE_STATES
 
 BATCH_SIZE: Final = 1_000
 
@@ -25,17 +29,23 @@ def advance_delivery_keys(actor: Actor, margin: int) -> None:
     """Skip the primary keys of the lost deliveries, from which the format `mcp` derives its message IDs.
 
     Raises:
-        Conflict: The database's user may not read the sequence.
+        Conflict: The database's user may not read or change the sequence.
         PermissionDenied: The actor is not an operator.
     """
     require_operator(actor)
     alias = conf.current().DATABASE
+    rejection = Conflict(
+        "the sequence of the deliveries cannot be changed", fix="Connect as the owner of the app's tables."
+    )
     sequence = read_sequence(alias, Delivery)
     if sequence is None:
-        raise Conflict(
-            "the sequence of the deliveries cannot be read", fix="Connect as the owner of the app's tables."
-        )
-    sequence.raise_to(max(sequence.last_key, find_highest_key(alias, Delivery)) + margin)
+        raise rejection
+    try:
+        sequence.raise_to(max(sequence.last_key, find_highest_key(alias, Delivery)) + margin)
+    except DatabaseError as error:
+        if is_rejection(error):
+            raise rejection from error
+        raise
     audit.record(actor, "delivery_keys.advanced", details={"by": margin})
 
 
@@ -64,9 +74,16 @@ class _Entry(NamedTuple):
 def recover_outbox(actor: Actor, outbox_alias: str, *, dry_run: bool) -> LostEntries:
     """Make the lost entries of a separate outbox pending again, or only count them. It is safe to repeat.
 
-    Raise PermissionDenied if the actor is not an operator.
+    Raises:
+        Conflict: An erasure or a withdrawal is unfinished, so its events could be sent.
+        PermissionDenied: The actor is not an operator.
     """
     require_operator(actor)
+    if Job.objects.filter(kind__in=[Job.Kind.ERASE, Job.Kind.WITHDRAW], state__in=ACTIVE_STATES).exists():
+        raise Conflict(
+            "an erasure or a withdrawal has not finished",
+            fix="Start a worker, wait for the job, and run this command again.",
+        )
     lost = LostEntries()
     for entries in _find_lost_entries(outbox_alias):
         times = [entry.recorded_at for entry in entries if entry.cancelled_at is None]

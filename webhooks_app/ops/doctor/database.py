@@ -65,6 +65,10 @@ def check_sequences() -> Iterator[Finding]:
             # The sequence is read last, so that a concurrent insert cannot make it appear to be behind.
             highest_key = find_highest_key(alias, model)
             sequence = read_sequence(alias, model)
+            if sequence is None and connections[alias].vendor == "postgresql":
+                # The app works without this privilege, so it is no reason for a warning.
+                yield ok(f"database {alias}", "the sequences were not checked: this user may not read them")
+                break
             if sequence is not None and sequence.last_key < highest_key:
                 message = f"the sequence {sequence.name} is behind the keys in use"
                 fix = f"Run in this database: {' '.join(sequence.build_statements(highest_key))}"

@@ -317,7 +317,7 @@ def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns
         quarantine_entry(outbox_alias, entry, transactions.db_now(outbox_alias))
 
 
-def _update_entries(outbox_alias: str, batch: FanOutResult, update: Callable[[Tx], None]) -> None:
+def _update_entries(outbox_alias: str, batch: FanOutResult, update: Callable[[Tx], object]) -> None:
     """Update the batch's entries, or leave them to the next batch if the connection has been replaced.
 
     A new connection can lead to a server that has lost the entries, and has given their IDs to new ones.

@@ -8,8 +8,9 @@ from django.utils import timezone
 
 from tests.support.api import rows
 from tests.support.pages.admin import list_url, page_url, verb_url
+from webhooks_app import event_types
 from webhooks_app.actions.endpoints.lifecycle import disable
-from webhooks_app.models import Delivery, Endpoint, EndpointState
+from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
 from webhooks_app.worker import inline
 
 
@@ -110,3 +111,22 @@ def test_enabled_endpoint_offers_the_events_that_it_missed(visitor, admin_client
     inline.run_jobs()
     assert Delivery.objects.count() == 2
     assert "were missed" not in customer.get(url).text
+
+
+@pytest.mark.parametrize("code", ["unauthorized_client", "access_denied", "invalid_client_id", "status_400"])
+def test_failed_token_request_shows_its_code_to_those_who_may_read_responses(
+    visitor, admin_client, monkeypatch, code
+):
+    delivery = fail("token_unavailable", None)
+    Attempt.objects.update(detail=code)
+    path = f"/portal/deliveries/{delivery.public_id}/"
+    page = visitor("jo@acme").get(path).text
+    assert "client ID, client secret, token URL" in page
+    assert "There was no response" not in page
+    assert code in page
+    assert code in admin_client.get(page_url("delivery", delivery.pk)).text
+
+    monkeypatch.setattr(event_types, "_types", {})
+    event_types.event_type(delivery.event.type, permission="audit:read")
+    Attempt.objects.update(event_type=delivery.event.type)
+    assert code not in visitor("jo@acme").get(path).text

@@ -110,6 +110,8 @@ def describe_attempt(
         summary = texts.isolate_bidi(format_status(attempt.http_status))
     if not may_read:
         return AttemptDetails(attempt, cause and replace(cause, redirect_url=""), summary)
+    if attempt.error == "token_unavailable" and attempt.http_status is None and attempt.detail:
+        summary += f" ({texts.isolate_bidi(attempt.detail)})"  # Such as the OAuth server's error code.
     response_headers = "\n".join(escape_unprintable(f"{name}: {value}") for name, value in headers)
     request_display = request_display or RequestDisplay(attempt.endpoint, attempt.delivery)
     return AttemptDetails(

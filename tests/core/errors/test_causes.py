@@ -126,3 +126,25 @@ def test_redirect_after_a_post_warns_that_the_event_may_have_been_processed(stat
 def test_advice_names_the_rules_that_a_working_server_can_break(error, detail, terms):
     fix = explain_failure(AttemptResult(error=error, detail=detail), possessive="Your").fix
     assert [term for term in terms if term not in fix] == []
+
+
+@pytest.mark.parametrize("status", [403, 406, 429, 503])
+@pytest.mark.parametrize(
+    "headers", [{"Server": "cloudflare"}, {"Server": "Sucuri/Cloudproxy"}, {"x_datadome": "protected"}]
+)
+def test_forwarded_response_is_not_blamed_on_a_firewall(status, headers):
+    assert cause_for(status=status, **headers) == cause_for(status=status)
+
+
+@pytest.mark.parametrize("status", [429, 503])
+@pytest.mark.parametrize("server", ["awselb/2.0", "AkamaiGHost"])
+def test_error_of_a_load_balancer_is_not_blamed_on_a_firewall(status, server):
+    assert cause_for(status=status, Server=server) == cause_for(status=status)
+
+
+@pytest.mark.parametrize(
+    ("status", "header"),
+    [(429, "cf_mitigated"), (503, "cf_mitigated"), (405, "x_amzn_waf_action"), (403, "x_dd_b")],
+)
+def test_header_of_a_block_names_the_firewall(status, header):
+    assert cause_for(status=status, **{header: "1"}).code == "blocked"

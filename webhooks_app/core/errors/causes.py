@@ -62,16 +62,11 @@ _FIREWALL_HEADERS: Final = {
     "cf-mitigated": "Cloudflare",
     "x-amzn-waf-action": "AWS WAF",
     "x-sucuri-block": "Sucuri",
-    "x-datadome": "DataDome",
+    "x-dd-b": "DataDome",
 }
-# Prefixes of the `Server` header on the error pages of firewalls and CDNs.
-_FIREWALL_SERVERS: Final = {
-    "cloudflare": "Cloudflare",
-    "akamaighost": "Akamai",
-    "awselb": "AWS",
-    "sucuri": "Sucuri",
-}
-_FIREWALL_STATUSES: Final = frozenset({403, 406, 429, 503})
+# Prefixes of the `Server` header of services that set it only on their own responses. With the status 403,
+# it proves that they blocked the request. Cloudflare and Sucuri also set theirs on forwarded responses.
+_FIREWALL_SERVERS: Final = {"akamaighost": "Akamai", "awselb": "AWS"}
 
 # The message and the fix for each HTTP status.
 _STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
@@ -233,8 +228,7 @@ def _explain_status(result: AttemptResult, possessive: str, host: str) -> Cause:
         message = translatable("{possessive} server returned an error.", possessive=possessive)
         return Cause(result.error, message, translatable("See the latest attempt for details."))
     status_text = format_status(status)
-    firewall = _detect_firewall(result) if status in _FIREWALL_STATUSES else None
-    if firewall:
+    if firewall := _detect_firewall(result):
         return Cause(
             "blocked",
             translatable(
@@ -256,9 +250,9 @@ def _explain_status(result: AttemptResult, possessive: str, host: str) -> Cause:
 
 
 def _detect_firewall(result: AttemptResult) -> str | None:
-    """Return the name of the firewall or CDN that sent the response, if it is recognized."""
+    """Return the name of the firewall or CDN that blocked the request, if the response proves that."""
     headers = {name.lower(): value.lower() for name, value in result.headers}
-    server = headers.get("server", "")
+    server = headers.get("server", "") if result.http_status == HTTPStatus.FORBIDDEN else ""
     matches_by_server = (
         firewall for prefix, firewall in _FIREWALL_SERVERS.items() if server.startswith(prefix)
     )
@@ -330,7 +324,10 @@ def _explain_token(result: AttemptResult, possessive: str, host: str) -> Cause:
         fix = translatable("Check the endpoint's scope and audience, and the server logs.")
         return Cause("token_refused", message, fix)
     message = translatable("{possessive} OAuth server did not issue an access token.", possessive=possessive)
-    fix = translatable("Check the endpoint's token URL, scope and audience, and the OAuth server logs.")
+    fix = translatable(
+        "Check the endpoint's client ID, client secret, token URL, scope and audience, and the OAuth server "
+        "logs."
+    )
     return Cause("token", message, fix)
 
 

@@ -40,7 +40,7 @@ test-all: $(STAMP) ## Run both test and test-rest
 test-newest: $(STAMP) ## Run test-fast and the tests that depend on Django's internals on the newest Python and Django
 	@$(RUN) -m scripts.newest
 
-browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates the screenshots)
+browser: $(STAMP) ## Test the admin and portal in Chromium and Firefox (PICTURES=1 updates the screenshots)
 	@$(RUN) -m scripts.test --part=browser $(ARGS)
 	@$(if $(PICTURES),cp data/browser/howto-*.png docs/howto/pictures/)
 

@@ -136,6 +136,8 @@ GUARDS = (
     # A journey through the admin, and one through the portal.
     "tests/browser/test_journey.py::*",
     "tests/browser/test_portal.py::test_customer_sets_up_and_troubleshoots_an_endpoint",
+    # The Back button and a double click.
+    "tests/browser/test_habits.py::test_reported_cell*",
     # The portal in a site's layout.
     "tests/browser/test_site_styles.py::test_dark_site_with_a_small_root_size",
 )

@@ -124,6 +124,7 @@ SITES = {
             th { background: #234; color: #fff }
             input, button { width: 100%; max-width: 300px; height: 50px; appearance: none }
             input[type] { box-sizing: inherit }
+            input[type=checkbox], input[type=radio] { display: none; visibility: hidden }
             button, :not(pre) > code { white-space: nowrap }
         """,
         dark_body="background: #181818; color: #ddd",

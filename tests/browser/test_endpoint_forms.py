@@ -5,13 +5,16 @@ from typing import Any
 
 from playwright.sync_api import expect
 
+from tests.browser.habit_forms import Form
+from tests.browser.habits import Server, Tab
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import HEALTHY, Scene
 from tests.support.net.receiver import Post, Reply
+from webhooks_app import endpoints
 from webhooks_app.models import Endpoint
 
-from .customer import Customer, catalog
+from .customer import HOME, Customer, catalog
 
 __all__ = ["catalog"]
 
@@ -119,3 +122,46 @@ def test_secret_in_a_header_name_is_removed(scene: Scene, inspector: Inspector, 
     expect(page.get_by_label("Header name").first).to_have_value("X-Api-Key")
     assert "hush-hush" not in page.content()
     inspector.check("forms-header-name")
+
+
+def test_operator_can_log_out_on_the_page_with_a_new_secret(scene, inspector, operator):
+    endpoint = scene.webhook("acme", "Order sync")
+    operator.goes_to(f"/admin/webhooks_app/endpoint/{endpoint.pk}/do/rotate-secret/")
+    operator.logs_in()
+    inspector.page.get_by_role("button", name="Rotate").click()
+    operator.reads("whsec_")
+    inspector.page.get_by_role("button", name="Log out").click()
+    operator.reads("Logged out")
+
+
+def test_customer_duplicates_an_endpoint_and_loses_the_response(scene, inspector, live_server, monkeypatch):
+    original = endpoints.update(
+        scene.webhook("acme", "Order sync"),
+        channels=["eu"],
+        identity_ids=["7"],
+        headers=[{"name": "X-Api-Key", "value": "a secret"}],
+    )
+    scene.work()
+    customer = Customer(inspector.page, live_server.url)
+    page = customer.page
+    page.goto(f"{HOME}{original.public_id}/")
+    page.get_by_text("Actions", exact=True).click()
+    inspector.check("portal-actions")
+    page.get_by_role("link", name="Duplicate").click()
+    customer.reads("Copy of Order sync", "Custom headers (X-Api-Key)", "Events of selected objects only")
+    expect(page.get_by_label("Channels")).to_be_visible()
+    expect(page.get_by_text("The request was stopped")).to_be_hidden()
+
+    tab = Tab(page, Server(monkeypatch))
+    tab.start(Form(page.url))
+    page.get_by_label("Endpoint URL").fill(scene.receiver.url("staging"))
+    tab.submit_slowly(lambda position: tab.stop())
+    expect(page.get_by_text("The request was stopped")).to_be_visible()
+    inspector.check("portal-duplicate")
+    page.get_by_role("button", name="Add endpoint").click()
+    customer.reads("The endpoint was added.")
+    assert "status of 409" in inspector.problems.pop()
+    inspector.check("portal-submitted")
+    customer.presses("Rotate secret")
+    customer.presses("Rotate secret")
+    customer.reads("Signing secret for Copy of Order sync", "whsec_")

@@ -269,6 +269,16 @@ def test_proxy_without_the_ssl_header_setting(shop, settings, has_old_cookie):
             shop.shows(NO_COOKIE)
 
 
+def test_cookie_of_another_account_does_not_pass_a_repeated_test(shop, settings):
+    """Without the setting, the browser rejects the new cookie, but still sends the old one."""
+    shop.sites.links.append(shop.sites.create_link("birch"))
+    shop.open()
+    shop.shows("Endpoints")
+    settings.SECURE_PROXY_SSL_HEADER = None
+    shop.open(renew=True)
+    assert_one_message(shop, "SECURE_PROXY_SSL_HEADER")
+
+
 def test_browser_that_blocks_third_party_cookies_keeps_the_partitioned_one(browser, sites, tmp_path):
     with launch_with({"cookie_controls_mode": 1}, browser, sites, tmp_path) as shop:
         shop.open(renew=True)

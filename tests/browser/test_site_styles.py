@@ -144,6 +144,19 @@ def test_documented_rules_apply_the_sites_dark_colors(page, open_site):
     expect(field).to_have_css("color", DARK_TEXT)
 
 
+@pytest.mark.parametrize(
+    "hidden", ["display: none", "visibility: hidden", "transform: scale(0)", "clip-path: inset(50%)"]
+)
+def test_site_that_draws_its_own_checkboxes_does_not_hide_ours(page, open_site, hidden):
+    open_site(Site(rules=f"input[type=checkbox] {{ {hidden} }}"))
+    name = hidden.partition(":")[0]
+    page.evaluate("document.querySelector('footer input').type = 'checkbox'")
+    read_style = "(element, name) => getComputedStyle(element)[name]"
+    ours, theirs = (page.locator(f"{part} [type=checkbox]").first for part in (".wh", "footer"))
+    assert ours.evaluate(read_style, name) != theirs.evaluate(read_style, name)
+    ours.check()
+
+
 @pytest.mark.parametrize("has_scripts", [False])
 def test_dark_site_is_readable_without_scripts_or_rules(page, open_site):
     open_site(SITES["bootstrap3"], "dark-system")

@@ -46,6 +46,15 @@ def test_used_link_leads_only_to_its_own_session(headers):
         assert get_state(owner.get(address)) == "ended"
 
 
+@pytest.mark.parametrize(("old_tenant", "state"), [("acme", "active"), ("birch", "no-cookie")])
+def test_old_cookie_passes_the_test_only_for_the_same_account(old_tenant, state):
+    """The browser rejects the new cookie, but sends one that it got in a tab of its own."""
+    browser = Client(headers=FRAMED)
+    browser.get(create_portal_link(old_tenant).url)
+    location = Client(headers=FRAMED).get(create_portal_link("acme").url).url
+    assert get_state(browser.get(location, follow=True)) == state
+
+
 @pytest.mark.parametrize("is_secure", [False, True])
 @pytest.mark.parametrize(("query", "headers"), [({}, FRAMED), ({"framed": "1"}, {})])
 def test_rejected_cookie_is_explained(query, headers, is_secure, caplog):

@@ -368,13 +368,40 @@ def test_stale_form_does_not_overwrite_newer_changes(customer_client: Client) ->
     assert Endpoint.objects.get().description == "Mine"
 
 
-def test_a_double_click_acts_once(customer_client: Client) -> None:
+def test_repeated_submission_acts_once_and_offers_a_rotation(customer_client: Client) -> None:
     sent = form(customer_client, f"{ROOT}add/", url="https://new.hooks.test/in", events_typed="order.paid")
     assert "whsec_" in text_of(customer_client.post(f"{ROOT}add/", sent))
-    assert "already been submitted" in text_of(customer_client.post(f"{ROOT}add/", sent)).lower()
     url = f"{ROOT}{Endpoint.objects.get().public_id}/secret/"
+    repeated = customer_client.post(f"{ROOT}add/", sent).text
+    assert "The endpoint was added." in repeated
+    assert f'href="{url}"' in repeated
     sent = form(customer_client, url, overlap="0")
-    assert ["whsec_" in text_of(customer_client.post(url, sent)) for _ in range(2)] == [True, False]
+    assert "whsec_" in text_of(customer_client.post(url, sent))
+    repeated = customer_client.post(url, sent).text
+    assert "The secret was rotated." in repeated
+    assert "whsec_" not in repeated
+
+
+def test_corrected_form_names_the_endpoint_that_was_already_added(customer_client: Client) -> None:
+    sent = form(customer_client, f"{ROOT}add/", url="https://typo.hooks.test/", events_typed="order.paid")
+    customer_client.post(f"{ROOT}add/", {**sent, "description": "<b>"})
+    page = customer_client.post(f"{ROOT}add/", {**sent, "url": "https://new.hooks.test/"}).text
+    assert "was not added" not in page
+    assert f'{Endpoint.objects.get().public_id}/settings/">&lt;b&gt;</a>' in page
+    assert "whsec_" in customer_client.post(f"{ROOT}add/", fields_of(page)).text
+    assert Endpoint.objects.latest("pk").url == "https://new.hooks.test/"
+
+
+def test_unfinished_submission_is_neither_confirmed_nor_denied(
+    customer_client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent = form(customer_client, f"{ROOT}add/", url="https://new.hooks.test/in", events_typed="order.paid")
+    monkeypatch.setattr("webhooks_app.portal.onboarding.register_endpoint", lambda *_, **__: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        customer_client.post(f"{ROOT}add/", sent)
+    page = text_of(customer_client.post(f"{ROOT}add/", sent))
+    assert "Check the result" in page
+    assert "added" not in page
 
 
 def test_rejected_form_can_be_resubmitted(customer_client: Client) -> None:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from django import forms
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.contrib.admin.widgets import AdminSplitDateTime
 from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
@@ -16,11 +16,12 @@ from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
 from ..pages.forms import SplitTimestampField, add_action_errors
+from ..pages.submissions import AlreadySubmitted
 from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
 from .columns import get_stored_text, time_column
 from .customer_names import find_customers, warn_about_unknown_tenant
 from .forms import ActionForm
-from .pages import render_model_form, render_secret_page
+from .pages import ALREADY_SUBMITTED, render_model_form, render_secret_page, submit_once
 
 FIELDS = ("name", "scope", "scope_id", "environment", "permissions", "expires_at")
 MAX_REVOKED_KEYS = 100
@@ -142,9 +143,14 @@ class ApiKeyAdmin(ReadOnlyAdmin):
         form = CreateForm(actor, request.POST if request.method == "POST" else None)
         if form.is_valid():
             try:
-                created = create_api_key(actor, **form.cleaned_data)
+                with submit_once(request):
+                    created = create_api_key(actor, **form.cleaned_data)
             except ActionError as error:
                 add_action_errors(form, error)
+            except AlreadySubmitted:
+                advice = "A new key is shown only once. If you have not copied it, revoke it and add another."
+                messages.warning(request, f"{ALREADY_SUBMITTED} {advice}")
+                return self.response_post_save_add(request, None)
             else:
                 self.log_addition(request, created.api_key, [{"added": {}}])
                 if tenant_id := self.get_tenant_id(created.api_key):

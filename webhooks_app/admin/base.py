@@ -260,7 +260,7 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
 
     class Media:
         css = {"all": ["webhooks_app/admin.css"]}
-        js = ["webhooks_app/admin_language.js"]
+        js = ["webhooks_app/admin_language.js", "webhooks_app/busy.js"]
 
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
         """Return the user's permissions, or an empty dict to hide the model from menus."""

@@ -15,7 +15,7 @@ from django.urls.resolvers import URLPattern
 from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
-from ..actions.endpoints.register import register_endpoint
+from ..actions.endpoints.register import RegistrationResult, register_endpoint
 from ..actions.endpoints.update import update_endpoint
 from ..core.counts import LowerBound
 from ..core.ids import parse_id
@@ -27,6 +27,7 @@ from ..models.endpoint import FAILING, WORKED
 from ..ops.holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
 from ..ops.overview import build_other_filters, needs_attention
 from ..pages import texts
+from ..pages.submissions import AlreadySubmitted
 from ..pages.texts import format_number
 from ..pages.webhook import build_endpoint_rows
 from ..tenancy import attach_owner_names, build_bulk_suspension_filter, find_tenants
@@ -50,7 +51,14 @@ from .endpoint_columns import (
 )
 from .endpoint_forms import RegisterForm, UpdateForm
 from .event_types import render_event_types_page
-from .pages import handle_action_page, render, render_keys_page, render_sectioned_form
+from .pages import (
+    ALREADY_SUBMITTED,
+    handle_action_page,
+    render,
+    render_keys_page,
+    render_sectioned_form,
+    submit_once,
+)
 from .portal_links import render_portal_link_page
 
 MAX_SELECTED = 100
@@ -196,23 +204,39 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             form.fields["tenant_id"].widget = forms.TextInput({"class": "wh-input"})
         if form.is_valid():
             try:
-                registered = register_endpoint(staff_actor(request), form.values())
+                with submit_once(request) as record_endpoint:
+                    registered = register_endpoint(form.actor, form.values(), before_commit=record_endpoint)
             except ActionError as error:
                 form.add_action_error(error)
+            except AlreadySubmitted as duplicate:
+                return self._report_duplicate(request, duplicate.endpoint_id)
             else:
-                endpoint = registered.endpoint
-                self.log_addition(request, endpoint, [{"added": {}}])
-                if registered.same_url:
-                    messages.info(request, f"Endpoints with the same URL: {', '.join(registered.same_url)}")
-                for warning in registered.warnings:
-                    messages.warning(request, warning)
-                if not is_signed(endpoint.url, endpoint.format):
-                    messages.success(request, "The endpoint was added. Its messages are not signed.")
-                    return redirect(display.admin_url(self.admin_site, "endpoint_change", endpoint.pk))
-                return render_keys_page(
-                    self, request, endpoint, registered.keys, pull_token=registered.pull_token
-                )
+                if form.chooses_teams:
+                    messages.info(request, form.describe_teams_choice())
+                return self._report_addition(request, registered)
         return render_sectioned_form(self, request, form)
+
+    def _report_addition(self, request: HttpRequest, registered: RegistrationResult) -> HttpResponse:
+        endpoint = registered.endpoint
+        self.log_addition(request, endpoint, [{"added": {}}])
+        if registered.same_url:
+            messages.info(request, f"Endpoints with the same URL: {', '.join(registered.same_url)}")
+        for warning in registered.warnings:
+            messages.warning(request, warning)
+        if not is_signed(endpoint.url, endpoint.format):
+            messages.success(request, "The endpoint was added. Its messages are not signed.")
+            return redirect(display.admin_url(self.admin_site, "endpoint_change", endpoint.pk))
+        return render_keys_page(self, request, endpoint, registered.keys, pull_token=registered.pull_token)
+
+    def _report_duplicate(self, request: HttpRequest, endpoint_id: str) -> HttpResponse:
+        """Lead to the endpoint that the first submission has added, or to the list if that is not known."""
+        endpoint = self.get_queryset(request).filter(public_id=endpoint_id).first()
+        result = "The endpoint was added." if endpoint else "Check the result before you submit it again."
+        advice = "A new secret or token is shown only once. If you have not copied it, rotate it."
+        messages.warning(request, f"{ALREADY_SUBMITTED} {result} {advice}")
+        if endpoint is None or not self.has_view_permission(request, endpoint):
+            return self.response_post_save_add(request, endpoint)
+        return redirect(display.admin_url(self.admin_site, "endpoint_change", endpoint.pk))
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
@@ -240,7 +264,11 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             except ActionError as error:
                 form.add_action_error(error)
             else:
-                messages.success(request, "The endpoint was changed." if changes else "Nothing was changed.")
+                if changes and form.chooses_teams:
+                    messages.info(request, form.describe_teams_choice())
+                # The form may have been submitted twice, so the message does not deny a change.
+                outcome = "was changed" if changes else "already has these settings"
+                messages.success(request, f"The endpoint {outcome}.")
                 return self.response_post_save_change(request, endpoint)
         attach_health([endpoint])
         summary_fields = (

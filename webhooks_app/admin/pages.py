@@ -1,6 +1,7 @@
 """Views that confirm and run functions in `webhooks_app.actions`, styled like Django's admin pages."""
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -22,7 +23,7 @@ from ..actions.endpoints.keys import NewKeys
 from ..core.counts import get_count_suffix, is_uncounted
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint, Job
-from ..pages import texts
+from ..pages import submissions, texts
 from ..pages.endpoint_form.base import SectionedForm
 from ..pages.forms import add_action_errors
 from . import display
@@ -33,6 +34,7 @@ from .forms import ActionForm
 CONFIRMATION_FIELD = "confirmed"
 # The field with which a confirmation page returns to its form.
 BACK_FIELD = "back"
+ALREADY_SUBMITTED = "This form has already been submitted."
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +69,7 @@ class Action:
         presets: Returns one-click choices to show above the form.
         redirects_to_overview: Whether to redirect to the overview instead of the object afterwards.
         suggests_recovery: Whether the success message links to the endpoint's recovery page.
+        duplicate_advice: What to do if the form is submitted a second time.
     """
 
     title: str
@@ -78,6 +81,12 @@ class Action:
     presets: Callable[[Actor, Any], list[Preset]] | None = None
     redirects_to_overview: bool = False
     suggests_recovery: bool = False
+    duplicate_advice: str = "Check the result before you submit it again."
+
+
+def submit_once(request: HttpRequest) -> AbstractContextManager[submissions.RecordEndpoint]:
+    """Run the block at most once, and raise `AlreadySubmitted` for a duplicate."""
+    return submissions.submit_once(request, "admin")
 
 
 def handle_action_page(
@@ -114,7 +123,8 @@ def handle_action_page(
                 text = _describe_selection(total)
                 button, is_counted = action.button if total else "", True
             else:
-                result = action.run(actor, obj, values)
+                with submit_once(request):
+                    result = action.run(actor, obj, values)
                 if obj is not None:
                     model_admin.log_change(request, obj, action.title)
                 if isinstance(result, NewToken):
@@ -125,6 +135,8 @@ def handle_action_page(
                 return redirect(_report_result(model_admin, request, result) or return_url)
         except ActionError as error:
             add_action_errors(form, error)
+        except submissions.AlreadySubmitted:
+            messages.warning(request, f"{ALREADY_SUBMITTED} {action.duplicate_advice}")
     # A link with a complete period has already chosen.
     is_choosing = (request.method == "GET" and "until" not in request.GET) or BACK_FIELD in request.POST
     presets = action.presets(staff_actor(request), obj) if action.presets and is_choosing else []
@@ -211,7 +223,7 @@ def render_secret_page(
     # Render inside the view, where sensitive_variables() hides the secret from error reports.
     response.render()
     add_never_cache_headers(response)
-    response["Referrer-Policy"] = "no-referrer"
+    response["Referrer-Policy"] = "same-origin"  # With "no-referrer", logging out would fail the CSRF check.
     return response
 
 
@@ -226,6 +238,7 @@ def render(
         "subtitle": obj and texts.get_display_name(obj),
         "media": model_admin.media,
         "is_unfold": apps.is_installed("unfold"),
+        "once": submissions.create_token(),
     }
     request.current_app = model_admin.admin_site.name
     return TemplateResponse(request, f"admin/webhooks_app/{template}.html", {**common, **context})
@@ -275,6 +288,7 @@ def render_model_form(
         "adminform": admin_form,
         "original": obj,
         "is_popup": False,
+        "once": submissions.create_token(),
         "media": model_admin.media + admin_form.media,
         "inline_admin_formsets": [],
         "errors": helpers.AdminErrorList(form, []),

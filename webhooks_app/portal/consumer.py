@@ -7,8 +7,9 @@ from ..actions.access.visible import get_endpoint
 from ..actions.endpoints.pull import rotate_token
 from ..exceptions import NotFound
 from ..pages.consumers import build_consumer_context
+from ..pages.submissions import AlreadySubmitted
 from .endpoint_header import build_header_context, load_endpoint_account
-from .idempotency import submit_once
+from .idempotency import render_lost_secret, submit_once
 from .page import customer_view, render
 
 
@@ -20,8 +21,12 @@ def show_consumer(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         raise NotFound("there is no such page")
     token = ""
     if request.method == "POST":
-        with submit_once(request, actor):
-            token = rotate_token(actor, endpoint)
+        try:
+            with submit_once(request, actor) as record_endpoint:
+                token = rotate_token(actor, endpoint)
+                record_endpoint(endpoint)
+        except AlreadySubmitted as duplicate:
+            return render_lost_secret(request, "token", endpoint, is_done=bool(duplicate.endpoint_id))
     header = build_header_context(load_endpoint_account(actor, endpoint), "consumer")
     return render(
         request, "consumer", pull_token=token, **header, **build_consumer_context(request, endpoint)

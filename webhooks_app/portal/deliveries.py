@@ -33,7 +33,7 @@ from ..actions.deliveries.search import get_readable_event_ids
 from ..core.errors.causes import get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
-from ..exceptions import Conflict, InvalidRequest
+from ..exceptions import InvalidRequest
 from ..models import Attempt, Delivery, Endpoint
 from ..models.endpoint import mark_namesakes
 from ..ops.outages import FailureExplainer
@@ -53,6 +53,7 @@ from ..pages.exports import select_attempts, stream_export
 from ..pages.live import live_view, watch_delivery, watch_endpoints
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
 from ..pages.sent_requests import RequestDisplay
+from ..pages.submissions import AlreadySubmitted
 from ..routing import reverse_url
 from .delivery_filters import DeliveryFilterForm
 from .idempotency import submit_once
@@ -352,8 +353,6 @@ def resend_delivery(request: HttpRequest, actor: Actor, id: str) -> HttpResponse
                 replay(actor, delivery.endpoint, event_ids=[delivery.event.public_id], webhook_id="same")
                 return redirect(f"{url}?done=replayed")
             attempt = resend(actor, delivery)
-    except Conflict as error:
-        if error.code != "sent_already":
-            raise
-        return redirect(url)  # After a double click, show the result of the first submission.
+    except AlreadySubmitted:
+        return redirect(url)  # Show the result of the first submission.
     return redirect(f"{url}?done={'refused' if attempt.error else 'resent'}")

@@ -15,6 +15,7 @@ from ..pages.endpoint_form.secrets import remove_secrets
 from ..routing import reverse_url
 from . import embedding, form_marks, link_drafts
 from .destination_types import TYPE_FIELD
+from .duplicates import ORIGINAL_FIELD
 from .visit import get_visit
 
 SESSION_KEY: Final = "webhooks_portal_typed"
@@ -35,6 +36,7 @@ _EXCLUDED_FIELDS: Final = {
     "policy",
     "overlap",
     "pull",
+    ORIGINAL_FIELD,
     SWITCH_PARAMETER,
     TYPE_FIELD,
 }

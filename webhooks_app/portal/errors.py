@@ -20,6 +20,10 @@ ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
         _("Deliveries are on hold after repeated failures."),
         _("They are retried automatically. Try again once the endpoint has recovered."),
     ),
+    "cannot_duplicate": (
+        _("This endpoint has restrictions that the form cannot copy."),
+        _("Contact support for details."),
+    ),
     "conflict": (_("This item has changed since you opened the page."), _("Reload the page.")),
     "deliveries_pending": (
         _("This change conflicts with the endpoint's pending deliveries."),
@@ -42,10 +46,6 @@ ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
         _("Ask your account administrator for access."),
     ),
     "rate_limited": (_("Too many requests."), _("Wait a minute, then try again.")),
-    "sent_already": (
-        _("This form has already been submitted."),
-        _("Check the result before you submit it again."),
-    ),
     "storage_quota_exceeded": (
         _("Your storage quota has been reached."),
         _("Try again later, or contact support to increase the quota."),

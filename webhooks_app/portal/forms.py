@@ -1,19 +1,23 @@
 """The portal's forms."""
 
 import re
+from functools import partial
 from typing import Any, Final, cast
 
 from django import forms
 from django.http import HttpRequest, QueryDict
+from django.utils import timezone
 from django.utils.text import capfirst
 from django.utils.translation import gettext_lazy as _
 
 from .. import conf
 from ..actions.access.actor import Actor
+from ..actions.access.visible import get_endpoint
 from ..actions.endpoints.keys import get_current_schemes, load_active_keys
 from ..core.addresses.pasted import convert_address
 from ..core.validation import InvalidValue
 from ..destinations.kinds import get_broker
+from ..exceptions import InvalidRequest
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Section, SectionedForm, Values
 from ..pages.endpoint_form.basics import DestinationSection
@@ -34,6 +38,7 @@ from ..pages.forms import TimestampField, TrimMixin
 from ..pages.texts import translated
 from .destination_types import TYPE_FIELD, TypedLoginSection, TypeSection, get_destination_types, move_login
 from .drafts import pop_draft
+from .duplicates import ORIGINAL_FIELD, DuplicateSection, apply_restrictions, build_draft
 
 _RARE_SECTIONS: Final = (CertificatesSection, FormatSection, SigningSection, RetriesSection)
 _BROKER_SECTIONS: Final = (LoginSection, RoleSection)
@@ -43,15 +48,23 @@ _HTTP_OPTIONS: Final = {"basic", "bearer", "oauth", "batch"}
 
 
 class CustomerEndpointForm(EndpointForm):
-    """The endpoint form with the common options first. Submitted input overrides the initial `type_name`."""
+    """The endpoint form with the common options first.
 
-    basic_section_classes = (TypeSection, *BASIC_SECTIONS)
+    Args:
+        type_name: The initial destination type, which submitted input overrides.
+        original: The endpoint that the new one is a copy of.
+    """
+
+    basic_section_classes = (DuplicateSection, TypeSection, *BASIC_SECTIONS)
     advanced_section_classes = tuple(cls for cls in ADVANCED_SECTIONS if cls not in _RARE_SECTIONS)
     rare_section_classes = _RARE_SECTIONS
     # A customer usually changes the URL to fix the deliveries that are being retried.
     retargets_by_default = True
 
-    def __init__(self, data: QueryDict | None, *, type_name: str = "", **kwargs: Any) -> None:
+    def __init__(
+        self, data: QueryDict | None, *, type_name: str = "", original: Endpoint | None = None, **kwargs: Any
+    ) -> None:
+        self.original = original
         if submitted := data or kwargs.get("draft"):
             type_name = submitted.get(SWITCH_PARAMETER, submitted.get(TYPE_FIELD, ""))
         self.destination_types = get_destination_types()
@@ -63,7 +76,13 @@ class CustomerEndpointForm(EndpointForm):
         if self.chosen_type and kwargs.get("instance") is None:
             self.broker = self.chosen_type.broker
             credentials = (TypedLoginSection, RoleSection) if self.is_aws else (TypedLoginSection,)
-            self.basic_section_classes = (TypeSection, DestinationSection, *credentials, EventsSection)
+            self.basic_section_classes = (
+                DuplicateSection,
+                TypeSection,
+                DestinationSection,
+                *credentials,
+                EventsSection,
+            )
             self.advanced_section_classes = tuple(
                 cls for cls in self.advanced_section_classes if cls not in _BROKER_SECTIONS
             )
@@ -109,20 +128,57 @@ class CustomerEndpointForm(EndpointForm):
         """Whether the user is saving the form, rather than checking the URL or previewing a filter."""
         return "check" not in self.data and PREVIEW_PARAMETER not in self.data
 
+    @property
+    def previous_endpoint(self) -> Endpoint | None:
+        """The endpoint whose format the form has shown."""
+        return self.instance or (self.original if "format" in self.fields else None)
 
-def build_endpoint_form(request: HttpRequest, actor: Actor, endpoint: Endpoint | None = None) -> EndpointForm:
-    """Return the form that adds or edits an endpoint, with the options that the project offers."""
-    return CustomerEndpointForm(
+    def values(self) -> Values:
+        """Return the action's arguments. A copy also gets the restrictions that the form has not shown."""
+        values = super().values()
+        if self.original is not None:
+            apply_restrictions(self.actor, self.original, self.fields.keys() & self.data.keys(), values)
+        return values
+
+
+def build_endpoint_form(
+    request: HttpRequest, actor: Actor, endpoint: Endpoint | None = None
+) -> CustomerEndpointForm:
+    """Return the form that adds, duplicates or edits an endpoint, with the options that the project offers.
+
+    Raises:
+        InvalidRequest: The original of a copy has expired.
+        NotFound: The original of a copy does not exist for the actor.
+    """
+    build_form = partial(
+        CustomerEndpointForm, actor=actor, options=conf.current().PORTAL_OPTIONS, offer=get_portal_offer()
+    )
+    draft = pop_draft(request)
+    original = None if endpoint else _find_original(request, actor, draft)
+    if original and not request.POST and (draft is None or draft.get(ORIGINAL_FIELD) != original.public_id):
+        source = build_form(None, instance=original)
+        blank = build_form(None, type_name=original.kind, wants_pull=original.pull)
+        draft = build_draft(source, blank, original)
+        draft.update({"pull": "1"} if original.pull else {TYPE_FIELD: original.kind})
+    return build_form(
         request.POST or None,
-        actor=actor,
         instance=endpoint,
-        options=conf.current().PORTAL_OPTIONS,
-        offer=get_portal_offer(),
-        draft=pop_draft(request),
+        original=original,
+        draft=draft,
         type_name=endpoint.kind if endpoint else request.GET.get(TYPE_FIELD, ""),
         wants_pull="pull" in request.GET,
         focus=request.GET.get("field", ""),
     )
+
+
+def _find_original(request: HttpRequest, actor: Actor, draft: QueryDict | None) -> Endpoint | None:
+    values = request.POST or (request.GET if ORIGINAL_FIELD in request.GET else draft) or QueryDict()
+    if ORIGINAL_FIELD not in values:
+        return None
+    original = get_endpoint(actor, values.get(ORIGINAL_FIELD, ""))
+    if original.expires_at is not None and original.expires_at <= timezone.now():
+        raise InvalidRequest([("expires_at", "has passed")])
+    return original
 
 
 class RotateForm(SectionedForm[Endpoint]):

@@ -1,54 +1,51 @@
-"""Protection against duplicate form submissions, such as a double click or a reload."""
+"""Run a portal form's action once, and explain a duplicate submission."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from datetime import timedelta
-from typing import Final
+from contextlib import AbstractContextManager
+from typing import Literal
 
-from django.db import IntegrityError, transaction
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 
-from .. import conf
 from ..actions.access.actor import Actor
-from ..db import transactions
-from ..exceptions import ActionError, Conflict
-from ..models import IdempotencyRecord
+from ..actions.access.visible import visible_endpoints
+from ..core.formats.chat import CHAT_FORMATS
+from ..destinations.kinds import is_signed
+from ..models import Endpoint
+from ..pages import submissions, texts
+from .page import render
 from .visit import get_account
 
-# The hidden input that holds a random token, which is new each time a page is rendered.
-FIELD_NAME: Final = "once"
-TOKEN_LIFETIME: Final = timedelta(days=1)
+
+def submit_once(
+    request: HttpRequest, actor: Actor, *, allow_edits: bool = True
+) -> AbstractContextManager[submissions.RecordEndpoint]:
+    """Run the block at most once, and raise `AlreadySubmitted` for a duplicate."""
+    # The actor's ID can change when the session is renewed, which the form outlives.
+    return submissions.submit_once(request, get_account(actor).digest, allow_edits=allow_edits)
 
 
-@contextmanager
-def submit_once(request: HttpRequest, actor: Actor) -> Iterator[None]:
-    """Run the block at most once per form token, and raise Conflict for a duplicate.
+def find_first_result(actor: Actor, duplicate: submissions.AlreadySubmitted) -> Endpoint | None:
+    """Return the endpoint that the first submission has added or changed, if that is known."""
+    return visible_endpoints(actor).filter(public_id=duplicate.endpoint_id).first()
 
-    If the block raises ActionError, the token is released so that the form can be submitted again.
-    """
-    token, alias = request.POST.get(FIELD_NAME, "")[:64], conf.current().DATABASE
-    if not token:
-        yield
-        return
-    now = transactions.db_now(alias)
-    row = IdempotencyRecord(
-        # The actor's ID can change when the session is renewed, which the form outlives.
-        caller=get_account(actor).digest,
-        key=f"portal:{token}",
-        method="POST",
-        path=request.path[:512],
-        state=IdempotencyRecord.State.COMPLETED,
-        started_at=now,
-        expires_at=now + TOKEN_LIFETIME,
+
+def render_lost_secret(
+    request: HttpRequest,
+    action: Literal["add", "secret", "token"],
+    endpoint: Endpoint | None,
+    *,
+    is_done: bool,
+) -> HttpResponse:
+    """Explain that a new secret or pull token cannot be shown again, and offer a rotation."""
+    has_secret = action != "token"
+    if action == "add" and endpoint is not None:
+        has_secret = is_signed(endpoint.url, endpoint.format) and endpoint.format not in CHAT_FORMATS
+    return render(
+        request,
+        "submitted",
+        status=409,
+        finished_action=action if is_done else "",
+        endpoint=endpoint,
+        name=texts.get_endpoint_names(endpoint).label if endpoint else "",
+        has_secret=has_secret,
+        has_token=action != "secret" and endpoint is not None and endpoint.pull,
     )
-    try:
-        with transaction.atomic(using=alias):
-            row.save(using=alias, force_insert=True)
-    except IntegrityError:
-        # The first request may have crashed before it finished, so the user is asked to check the result.
-        raise Conflict("this form has already been submitted", code="sent_already") from None
-    try:
-        yield
-    except ActionError:
-        row.delete(using=alias)
-        raise

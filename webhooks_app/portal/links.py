@@ -30,8 +30,11 @@ from .page import portal_view, render_cookie_missing, render_session_expired
 from .resuming import find_resumed_page
 from .visit import Account, get_account
 
-# The query parameter of the cookie test. `portal.js` uses it to repeat a failed test.
+# The query parameter of the cookie test, with the digest of the link's account. `portal.js` uses it to repeat
+# a failed test.
 _COOKIE_TEST: Final = "cookie_test"
+# The parameter's value if the script does not know the account.
+_ANY_ACCOUNT: Final = "1"
 
 
 @portal_view
@@ -48,11 +51,11 @@ def _open_link(request: HttpRequest, token: str) -> HttpResponse:
         return _start_session(request, secret, token)
     is_cookie_test = _COOKIE_TEST in request.GET
     has_cookie = embedding.has_opened_link(request, token)
-    # During a cookie test, another frame's link may have replaced the cookie. That also passes the test.
-    if has_cookie or is_cookie_test:
-        actor = embedding.get_link_actor(request)
-        if actor is not None:
-            return redirect(_get_start_url(request, get_account(actor), actor))
+    actor = embedding.get_link_actor(request) if has_cookie or is_cookie_test else None
+    # During a cookie test, another frame's link for the same account may have replaced the cookie. The cookie
+    # of another account fails the test, because a browser can send an old cookie but reject a new one.
+    if actor and (has_cookie or request.GET[_COOKIE_TEST] in (_ANY_ACCOUNT, get_account(actor).digest)):
+        return redirect(_get_start_url(request, get_account(actor), actor))
     language = embedding.match_language(request.GET.get("lang", ""))
     with override(language) if language else embedding.override_language(request):
         if is_cookie_test and not has_cookie:
@@ -68,7 +71,7 @@ def _start_session(request: HttpRequest, secret: str, token: str) -> HttpRespons
         transaction.set_rollback(True, using=conf.current().DATABASE)
         return response
     if embedding.is_framed(request) and resolve_actor(request) is None:
-        response = redirect(_get_cookie_test_url(request))
+        response = redirect(_get_cookie_test_url(request, account))
     else:
         response = redirect(_get_start_url(request, account))
     embedding.store_session(request, response, secret=secret, token=token)
@@ -77,9 +80,9 @@ def _start_session(request: HttpRequest, secret: str, token: str) -> HttpRespons
     return response
 
 
-def _get_cookie_test_url(request: HttpRequest) -> str:
+def _get_cookie_test_url(request: HttpRequest, account: Account) -> str:
     query = request.GET.copy()
-    query[_COOKIE_TEST] = "1"
+    query[_COOKIE_TEST] = account.digest
     return f"{escape_uri_path(request.path)}?{query.urlencode()}"
 
 

@@ -4,6 +4,7 @@ from typing import Any, Final, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
+from django.utils.html import format_html
 from django.utils.translation import gettext
 
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_SECRETS, Actor, require
@@ -17,19 +18,21 @@ from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import Cause
 from ..core.formats.chat import CHAT_FORMATS
 from ..destinations.kinds import is_signed
-from ..exceptions import ActionError, InvalidRequest
+from ..exceptions import ActionError, Conflict, InvalidRequest
 from ..models import Attempt, Endpoint
 from ..pages import texts
 from ..pages.attempts import describe_attempt, extract_response_message
 from ..pages.consumers import build_consumer_context
 from ..pages.readiness import get_page_status, is_ready
+from ..pages.submissions import AlreadySubmitted
 from ..pages.verification import build_samples
 from ..pages.webhook import get_waiting_reason
 from ..routing import reverse_url
+from .duplicates import ORIGINAL_FIELD, find_restrictions
 from .endpoint_header import load_endpoint_account
 from .errors import describe_error
 from .forms import RotateForm, build_endpoint_form
-from .idempotency import submit_once
+from .idempotency import find_first_result, render_lost_secret, submit_once
 from .page import customer_view, is_delayed, render
 
 # In a signature test, these status codes show that the receiver rejected the invalid signature.
@@ -38,20 +41,22 @@ REJECTION_STATUSES: Final = range(400, 500)
 
 @customer_view
 def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Show and validate the form for a new endpoint. After creating the endpoint, show its secret."""
+    """Show and validate the form for a new endpoint or a copy. After creating it, show its secret."""
     require(actor, WEBHOOKS_MANAGE)
     form = build_endpoint_form(request, actor)
     is_url_valid = False
     try:
         # A submission with the "check" parameter only validates the URL, so the other fields can be invalid.
         if form.is_valid() and "check" not in request.POST:
-            with submit_once(request, actor):
-                created = register_endpoint(actor, form.values())
+            # After a stopped request, a corrected URL must not add a second endpoint unnoticed.
+            with submit_once(request, actor, allow_edits=False) as record_endpoint:
+                created = register_endpoint(actor, form.values(), before_commit=record_endpoint)
+            format_notes = [form.describe_teams_choice()] if form.chooses_teams else []
             return _show_keys(
                 request,
                 created.endpoint,
                 created.keys,
-                warnings=created.warnings,
+                warnings=(*format_notes, *created.warnings),
                 is_new=True,
                 pull_token=created.pull_token,
             )
@@ -62,7 +67,30 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
             is_url_valid = True
     except ActionError as error:
         form.add_action_error(error, summary=" ".join(describe_error(error)))
-    return render(request, "add", form=form, is_url_valid=is_url_valid)
+    except AlreadySubmitted as duplicate:
+        endpoint = find_first_result(actor, duplicate)
+        if not duplicate.is_edited:
+            return render_lost_secret(request, "add", endpoint, is_done=endpoint is not None)
+        form.add_error(None, _describe_first_submission(request, endpoint))
+        return render(request, "add", form=form, was_submitted=True)
+    response = render(request, "add", form=form, is_url_valid=is_url_valid)
+    # A project's own template may omit the input, without which the copy would lose its restrictions.
+    is_restricted = form.original is not None and find_restrictions(actor, form.original)
+    if is_restricted and ORIGINAL_FIELD.encode() not in response.content:
+        raise Conflict("the form cannot carry the endpoint's restrictions", code="cannot_duplicate")
+    return response
+
+
+def _describe_first_submission(request: HttpRequest, endpoint: Endpoint | None) -> str:
+    if endpoint is None:
+        return gettext("Check the result before you submit it again.")
+    url = reverse_url("webhooks_portal:settings", [endpoint.public_id], request=request)
+    link = format_html('<a href="{}">{}</a>', url, texts.get_endpoint_names(endpoint).label)
+    message = gettext(
+        "The first submission added {endpoint}, where you can change its settings or rotate its secret. "
+        "To add another endpoint, submit this form again."
+    )
+    return format_html(message, endpoint=link)
 
 
 @customer_view
@@ -73,10 +101,13 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
     form = RotateForm(request, endpoint)
     if form.is_valid():
         try:
-            with submit_once(request, actor):
+            with submit_once(request, actor) as record_endpoint:
                 rotated = rotate_secret(actor, endpoint, **form.values())
+                record_endpoint(endpoint)
         except InvalidRequest as error:
             form.add_action_error(error)
+        except AlreadySubmitted as duplicate:
+            return render_lost_secret(request, "secret", endpoint, is_done=bool(duplicate.endpoint_id))
         else:
             return _show_keys(request, endpoint, rotated.keys, warnings=rotated.warnings)
     return render(

@@ -4,7 +4,6 @@ import logging
 from collections.abc import Callable
 from functools import partial, wraps
 from http import HTTPStatus
-from secrets import token_urlsafe
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -38,6 +37,7 @@ from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_sweep, format_worker_hint
 from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
+from ..pages.submissions import AlreadySubmitted, create_token
 from ..pages.texts import isolate_bidi
 from ..routing import get_url_arguments, reverse_url, use_url_language
 from ..tenancy import find_retention_days, is_tenancy_backend_error, load_tenant_names
@@ -244,6 +244,8 @@ def _enforce_rate_limit(request: HttpRequest, actor: Actor, verb: str) -> None:
 def _explain_or_raise(request: HttpRequest, error: Exception) -> HttpResponse:
     if isinstance(error, ActionError):
         return render_error(request, error)
+    if isinstance(error, AlreadySubmitted):
+        return render(request, "submitted", status=409)
     if not is_tenancy_backend_error(error):
         raise error
     logger.error("A portal page is unavailable, because the TENANCY class failed.", exc_info=error)
@@ -367,7 +369,7 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
         "done": notice,
         "is_partly": is_warning,
         # The token with which `submit_once()` detects a duplicate submission.
-        "once": token_urlsafe(12),
+        "once": create_token(),
         "menu": _MENU_ITEM_BY_URL_NAME.get(match.url_name or "", "webhooks") if match else "",
     }
     if visit.has_link:

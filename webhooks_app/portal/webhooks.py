@@ -1,6 +1,7 @@
 """Views for listing, inspecting and changing a customer's endpoints."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from django.db.models import Case, When
@@ -17,8 +18,9 @@ from ..actions.endpoints.advice import collect_update_warnings
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, dismiss_missed, enable, pause, resume
 from ..actions.endpoints.update import update_endpoint
 from ..actions.endpoints.url_verification import is_unverified
+from ..core.ids import parse_id
 from ..exceptions import ActionError, Conflict, NotFound
-from ..models import Endpoint
+from ..models import Endpoint, EndpointState
 from ..models.endpoint import FAILING
 from ..ops.health import EndpointStatus, get_account_status
 from ..ops.holds import DISABLED
@@ -40,10 +42,13 @@ from .delivery_filters import DeliveryFilterForm
 from .endpoint_header import build_header_context, load_endpoint_account
 from .errors import describe_error
 from .forms import build_endpoint_form
+from .idempotency import submit_once
 from .page import customer_view, render
 from .replay import replay_selected
 
 PAGE_SIZE: Final = 25
+# The query parameter with which the settings page says that the app has just chosen the format `teams`.
+_TEAMS_PARAMETER: Final = "teams"
 # A test event changes nothing about these statuses.
 WAITING_STATUSES: Final = (EndpointStatus.PAUSED, EndpointStatus.STALLED, EndpointStatus.NOT_POLLED)
 
@@ -145,24 +150,27 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     if form.is_valid():
         try:
             if form.changes:
-                update_endpoint(
-                    actor, endpoint, form.changes, check=lambda current, _: _check_revision(request, current)
-                )
+                with submit_once(request, actor):
+                    update_endpoint(actor, endpoint, form.changes, check=partial(_check_revision, request))
         except ActionError as error:
             form.add_action_error(error, summary=" ".join(describe_error(error)))
             if error.code == "conflict":  # The user has now been warned, so accept the next submission.
                 revision = get_revision(endpoint)
         else:
-            return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
+            url = reverse_url("webhooks_portal:settings", [id], request=request)
+            return redirect(f"{url}?done=saved{f'&{_TEAMS_PARAMETER}=1' if form.chooses_teams else ''}")
+    advice = collect_update_warnings(endpoint, form.fields)
+    if _TEAMS_PARAMETER in request.GET and endpoint.format == "teams":
+        advice.insert(0, form.describe_teams_choice())
     context = {
         **build_header_context(load_endpoint_account(actor, endpoint), "settings"),
-        "advice": collect_update_warnings(endpoint, form.fields),
+        "advice": advice,
         "seen": revision,
     }
     return render(request, "settings", form=form, **context)
 
 
-def _check_revision(request: HttpRequest, endpoint: Endpoint) -> None:
+def _check_revision(request: HttpRequest, endpoint: Endpoint, state: EndpointState) -> None:
     """Raise Conflict if the endpoint has changed since the form was loaded."""
     if request.POST.get("seen") != get_revision(endpoint):
         raise Conflict("this endpoint has changed since the form was loaded")
@@ -200,6 +208,9 @@ def run_action(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpRe
     """Run the action named by `verb` on an endpoint and redirect to the result."""
     if verb not in (*_ACTIONS, *_TEST_ACTIONS):
         raise NotFound("there is no such page")
+    list_url = reverse_url("webhooks_portal:webhooks", request=request)
+    if verb == "delete" and request.method == "POST" and _is_deleted(actor, id):  # It was submitted twice.
+        return redirect(f"{list_url}?done=deleted")
     endpoint = get_endpoint(actor, id)
     if verb == "delete" and request.method == "GET":
         return render(request, "delete", endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label)
@@ -210,9 +221,10 @@ def run_action(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpRe
         return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
     action, result_key = _ACTIONS[verb]
     action(actor, endpoint)
-    url = (
-        reverse_url("webhooks_portal:webhooks", request=request)
-        if verb == "delete"
-        else reverse_url("webhooks_portal:webhook", [id], request=request)
-    )
+    url = list_url if verb == "delete" else reverse_url("webhooks_portal:webhook", [id], request=request)
     return redirect(f"{url}?done={result_key}")
+
+
+def _is_deleted(actor: Actor, public_id: str) -> bool:
+    deleted = visible_endpoints(actor, with_deleted=True).filter(deleted_at__isnull=False)
+    return parse_id("whk", public_id) is not None and deleted.filter(public_id=public_id).exists()

@@ -6,7 +6,7 @@ from typing import Any
 
 from ... import conf
 from ...core.batches import BATCH_FORMATS
-from ...core.chat.urls import detect_chat_format
+from ...core.chat.urls import detect_chat_format, is_secret_url
 from ...core.validation import InvalidValue
 from ...destinations.kinds import HTTPS, get_destination_type
 from ...models import Endpoint
@@ -17,7 +17,8 @@ def check_batch(columns: Mapping[str, Any], endpoint: Endpoint, url: str) -> Non
     """Raise InvalidValue if the endpoint would batch with these validated columns, but cannot."""
     if not columns.get("batch", endpoint.batch):
         return
-    if get_destination_type(url) != HTTPS or detect_chat_format(url):
+    # A flow's URL is recognized as Teams, but is not secret. With another format, it is an ordinary receiver.
+    if get_destination_type(url) != HTTPS or (detect_chat_format(url) and is_secret_url(url)):
         name, reason = "url", "a broker or chat URL, because only an HTTP receiver can accept an array"
     elif columns.get("format", endpoint.format) not in (*BATCH_FORMATS, None):
         name, reason = "format", "a format other than envelope or cloudevents, which contain each event's ID"

@@ -10,6 +10,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from ...core.chat.limits import DEFAULT_RATES, find_limited_service, is_default_rate
+from ...core.chat.responses import find_chat_target
 from ...core.chat.urls import detect_chat_format, is_masked, is_secret_url, mask_url
 from ...core.formats.chat import CHAT_FORMATS
 from ...core.retries.rate import parse_rate
@@ -35,11 +36,16 @@ def apply_chat_defaults(url: object, data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def apply_service_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Add the default rate limit to `changes` that move an endpoint without its own limit to a service."""
-    url = changes.get("url", endpoint.url)
-    service = find_limited_service(str(url), changes.get("format", endpoint.format))
-    previous_service = find_limited_service(endpoint.url, endpoint.format)
-    if service is None or service is previous_service:
+    """Add the rate limit that `changes` imply for an endpoint without a limit of its own.
+
+    That is the default of a new chat service, or no limit if the endpoint stops posting to chat.
+    """
+    url = str(changes.get("url", endpoint.url))
+    format_name = str(changes.get("format", endpoint.format))
+    service = find_limited_service(url, format_name)
+    is_new_service = service not in (None, find_limited_service(endpoint.url, endpoint.format))
+    loses_default = has_default_rate(endpoint) and find_chat_target(url, format_name) is None
+    if not (is_new_service or loses_default):
         return changes
     try:
         stored_rate = parse_rate(endpoint.rate_limit)
@@ -47,10 +53,23 @@ def apply_service_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapp
         is_changed = parse_rate(changes.get("rate_limit", endpoint.rate_limit)) != stored_rate
     except InvalidValue:  # The validation of the fields reports it.
         return changes
-    is_default = stored_rate is None or (previous_service and is_default_rate(previous_service, stored_rate))
-    if is_changed or not is_default:
+    if is_changed or not (stored_rate is None or has_default_rate(endpoint)):
         return changes
-    return {**changes, "rate_limit": asdict(DEFAULT_RATES[service])}
+    return {**changes, "rate_limit": asdict(DEFAULT_RATES[service]) if service else None}
+
+
+def has_default_rate(endpoint: Endpoint) -> bool:
+    """Return whether the endpoint posts to a chat service, with a rate that the app chooses for that."""
+    target = find_chat_target(endpoint.url, endpoint.format)
+    try:
+        rate = parse_rate(endpoint.rate_limit)
+    except InvalidValue:
+        return False
+    if target is None or rate is None:
+        return False
+    # At another URL, such as a proxy's, the format does not show which kind of Teams URL the rate came from.
+    services = [service for service in DEFAULT_RATES if service.format_name == target.service.format_name]
+    return any(is_default_rate(service, rate) for service in services)
 
 
 def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -176,6 +176,11 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         raise InvalidValue("acknowledged_fields", message)
 
 
+def remove_personal_paths(events: Sequence[str], fields: Sequence[str]) -> list[str]:
+    """Return the paths that a new `snapshot` endpoint with these event patterns may select."""
+    return [path for path in fields if not _list_requested_personal_fields(SNAPSHOT, events, [path])]
+
+
 def _list_requested_personal_fields(mode: str, events: Sequence[str], fields: Sequence[str]) -> list[str]:
     """Return the personal fields that these settings ask for. A wildcard does not ask for a retired type."""
     return [

@@ -13,6 +13,7 @@ from ...actions.access.visible import get_forbidden_types
 from ...actions.endpoints.authentication import check_credentials_resubmitted
 from ...actions.endpoints.headers import redact_headers
 from ...core.chat.urls import detect_chat_format, is_secret_url
+from ...core.formats.chat import CHAT_FORMATS
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...destinations.kinds import get_broker
@@ -148,23 +149,46 @@ class EndpointForm(SectionedForm[Endpoint]):
         return super().is_valid() and PREVIEW_PARAMETER not in self.data
 
     def values(self) -> Values:
-        """Return the action's arguments.
-
-        If the user enters a new URL that belongs to a chat service such as Slack, the endpoint gets that
-        service's payload format, unless the user also chose a format.
-        """
-        values, endpoint = super().values(), self.instance
+        """Return the action's arguments, with the format of a chat service if the form chooses that."""
+        values = super().values()
         if self.is_pull:
-            return values if endpoint else {**values, "pull": True}
-        if chat_format := detect_chat_format(values["url"]):
-            if endpoint is None:
-                values.setdefault("format", chat_format)
-            # The user left the format unchanged. The "raw" format is never replaced.
-            elif values.get("format", endpoint.format) == endpoint.format != "raw":
-                is_new_service = detect_chat_format(endpoint.url) != chat_format
-                is_new_chat_url = values["url"] != endpoint.url and is_secret_url(values["url"])
-                values |= {"format": chat_format} if is_new_service or is_new_chat_url else {}
+            return values if self.instance else {**values, "pull": True}
+        if chat_format := self._choose_chat_format(values):
+            values["format"] = chat_format
         return values
+
+    @property
+    def previous_endpoint(self) -> Endpoint | None:
+        """The endpoint whose format the form has shown."""
+        return self.instance
+
+    def _choose_chat_format(self, values: Values) -> str | None:
+        """Return the format of the chat service that a new URL belongs to, unless the user chose a format."""
+        url = values["url"]
+        previous = self.previous_endpoint
+        if self.instance is None and "format" not in values:
+            return detect_chat_format(url)
+        if previous is None or values.get("format", previous.format) != previous.format:
+            return None
+        is_unchanged = self.instance is not None and url == self.instance.url
+        # A flow's URL need not lead to Teams, so it replaces only a chat format. Nothing replaces "raw".
+        is_chat = previous.format in CHAT_FORMATS or (is_secret_url(url) and previous.format != "raw")
+        return detect_chat_format(url) if is_chat and not is_unchanged else None
+
+    @property
+    def chooses_teams(self) -> bool:
+        """Whether a valid form has chosen Teams for the URL of a flow, which may expect JSON instead."""
+        if self.is_pull:
+            return False
+        values = super().values()
+        return bool(self._choose_chat_format(values)) and not is_secret_url(values["url"])
+
+    def describe_teams_choice(self) -> str:
+        """Return the note for the page that follows if `chooses_teams` is true."""
+        choice = _("The URL looks like that of a Teams workflow, so events are sent as Teams cards.")
+        if "format" not in self.options:
+            return choice + " " + _("If your flow expects JSON, contact support.")
+        return choice + " " + _("If your flow expects JSON, change the payload format in the settings.")
 
     def clean(self) -> dict[str, Any]:
         """Validate the form. If the URL has a new host, require the saved secrets to be entered again."""

@@ -1,17 +1,34 @@
-// Shows that a test or a resend is waiting for the receiver, which can take a minute, and ignores a second click.
-document.addEventListener("submit", (event) => {
-  const form = event.target, button = form.querySelector("button");
-  if (!form.dataset.busy) return;
+// Ignores a second click while a form waits for its response, which the second request would discard. A form with
+// data-busy also shows that it is waiting for the receiver, which can take a minute.
+addEventListener("submit", (event) => {
+  const form = event.target;
+  const busyLabel = form.dataset.busy;
+  if (event.defaultPrevented || !(busyLabel || form.matches(":is(.wh, .app-webhooks_app) form[method=post]"))) return;
   if (form.ariaBusy) return event.preventDefault();
-  const label = button.textContent;
-  const reset = () => {
+  const button = form.querySelector("button");
+  const label = button?.textContent;
+  const waiting = new AbortController();
+  const options = { once: true, signal: waiting.signal };
+
+  const release = () => {
+    waiting.abort();
+    clearTimeout(timer);
     form.ariaBusy = null;
-    button.textContent = label;
+    if (busyLabel) button.textContent = label;
   };
+  const showStopped = (isStopped) => form.querySelector("[data-stopped]")?.toggleAttribute("hidden", !isStopped);
+  const handleStop = () => {
+    release();
+    showStopped(true);
+  };
+
   form.ariaBusy = "true";
-  button.textContent = form.dataset.busy;
-  addEventListener("pageshow", reset, { once: true }); // The user has come back with the Back button.
-  setTimeout(reset, 70000); // The user has stopped the request.
+  if (busyLabel) button.textContent = busyLabel;
+  showStopped(false);
+  addEventListener("pagehide", release, options); // The Back button can restore the page as it is now.
+  window.navigation?.addEventListener?.("navigate", ({ signal }) => signal.addEventListener("abort", handleStop, options), options);
+  // Without the Navigation API, a stopped request cannot be detected.
+  const timer = setTimeout(release, busyLabel ? 70000 : 10000);
 });
 
 // Some sites disable the pressed button to prevent a second click. The browser then omits the button's value,

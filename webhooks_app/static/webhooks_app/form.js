@@ -1,4 +1,8 @@
 // Validates the URL and edits header rows. The form also works without JavaScript.
+
+// After Back, Chromium would restore some fields by position and without an event, also in collapsed sections.
+document.querySelector(".wh-form")?.closest("form")?.setAttribute("autocomplete", "off");
+
 const url = document.getElementById("url");
 const check = document.getElementById("check");
 

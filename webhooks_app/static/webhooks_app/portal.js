@@ -47,6 +47,8 @@ customElements.define("webhook-portal", class extends HTMLElement {
   #addresses = [];
   // The page that the embedding site has asked for.
   #startPage = null;
+  // The parameter of the link's cookie test, which names the account that the test must find.
+  #cookieTest = null;
 
   attributeChangedCallback(name, oldValue, value) {
     if (value === oldValue) return;
@@ -57,6 +59,7 @@ customElements.define("webhook-portal", class extends HTMLElement {
     // A link that replaces an active session is not a renewal.
     if (this.#state === "active") this.#addresses = [];
     this.#state = "starting";
+    this.#cookieTest = null;
     this.#close();
     this.#openSoon();
   }
@@ -87,7 +90,7 @@ customElements.define("webhook-portal", class extends HTMLElement {
     if (url.searchParams.get("next") !== this.#startPage) this.#addresses = [];
     this.#startPage = url.searchParams.get("next");
     for (const address of this.#addresses) url.searchParams.append("resume", address);
-    if (this.#state === "no-cookie") url.searchParams.set("cookie_test", "1");
+    if (this.#state === "no-cookie") url.searchParams.set("cookie_test", this.#cookieTest ?? "1");
     const frame = document.createElement("iframe");
     const appearance = this.#getAppearance();
     frame.src = url;
@@ -122,7 +125,10 @@ customElements.define("webhook-portal", class extends HTMLElement {
 
   #remember(address) {
     const [path] = address.split("?");
-    if (path === new URL(this.#frame.src).pathname) return;
+    if (path === new URL(this.#frame.src).pathname) {
+      this.#cookieTest = new URL(address, this.#frame.src).searchParams.get("cookie_test");
+      return;
+    }
     const latest = encodeURIComponent(address).length > MAX_ADDRESS_LENGTH ? path : address;
     this.#addresses = [...new Set([latest, ...this.#addresses])].slice(0, 2);
   }

@@ -1,0 +1,100 @@
+"""Protection against duplicate form submissions, such as after a reload or a stopped request."""
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from secrets import token_urlsafe
+from typing import Final
+
+from django.db import IntegrityError, transaction
+from django.http import HttpRequest
+from django.utils.crypto import salted_hmac
+
+from .. import conf
+from ..db import transactions
+from ..exceptions import ActionError
+from ..models import Endpoint, IdempotencyRecord
+
+# The hidden input that holds a random token, which is new each time a page is rendered.
+FIELD_NAME: Final = "once"
+TOKEN_LIFETIME: Final = timedelta(days=1)
+# These can differ between two submissions of the same input. `_save` is the admin's button.
+_IGNORED_FIELDS: Final = ("csrfmiddlewaretoken", "_save")
+
+# Records the endpoint that a submission has added or changed.
+RecordEndpoint = Callable[[Endpoint], None]
+
+
+class AlreadySubmitted(Exception):
+    """The form was submitted before. Unlike an `ActionError`, this must not be reported as a failure.
+
+    Args:
+        endpoint_id: The endpoint that the first submission has recorded. It is empty if that submission is
+            still running or has crashed.
+        is_edited: Whether the input differs from that of the first submission.
+    """
+
+    def __init__(self, endpoint_id: str, *, is_edited: bool) -> None:
+        super().__init__("this form has already been submitted")
+        self.endpoint_id = endpoint_id
+        self.is_edited = is_edited
+
+
+def create_token() -> str:
+    """Return the token for the forms of one page."""
+    return token_urlsafe(12)
+
+
+@contextmanager
+def submit_once(request: HttpRequest, caller: str, *, allow_edits: bool = True) -> Iterator[RecordEndpoint]:
+    """Run the block at most once for a form's token and input, and raise AlreadySubmitted for a duplicate.
+
+    If the block raises ActionError, the token is released so that the form can be submitted again. A form
+    without a token is not protected.
+
+    Args:
+        caller: Identifies the account or user that the token belongs to.
+        allow_edits: Whether the form can be submitted again with other input, as after the Back button.
+    """
+    token = request.POST.get(FIELD_NAME, "")
+    if not token:
+        yield lambda endpoint: None
+        return
+    alias = conf.current().DATABASE
+    now = transactions.db_now(alias)
+    submitted = sorted(item for item in request.POST.lists() if item[0] not in _IGNORED_FIELDS)
+    fingerprint = _hash(request.path, submitted)
+    key = f"form:{fingerprint if allow_edits else _hash(request.path, token)}"
+    rows = IdempotencyRecord.objects.using(alias).filter(caller=caller, key=key)
+    try:
+        with transaction.atomic(using=alias):
+            rows.create(
+                caller=caller,
+                key=key,
+                method="POST",
+                path=request.path[:512],
+                fingerprint=fingerprint,
+                state=IdempotencyRecord.State.COMPLETED,
+                started_at=now,
+                expires_at=now + TOKEN_LIFETIME,
+            )
+    except IntegrityError:
+        # The first request may have released the token since.
+        first = rows.first() or IdempotencyRecord()
+        is_edited = first.fingerprint != fingerprint
+        raise AlreadySubmitted(first.headers.get("endpoint", ""), is_edited=is_edited) from None
+
+    def record_endpoint(endpoint: Endpoint) -> None:
+        rows.update(headers={"endpoint": endpoint.public_id})
+
+    try:
+        yield record_endpoint
+    except ActionError:
+        rows.delete()
+        raise
+
+
+def _hash(*values: object) -> str:
+    """Return a keyed hash, because the input can contain secrets."""
+    return salted_hmac(__name__, json.dumps(values), algorithm="sha256").hexdigest()

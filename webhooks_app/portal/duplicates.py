@@ -1,0 +1,172 @@
+"""Fill the form for a new endpoint from an existing one, its original.
+
+The form shows the options that the user may set. The original's other restrictions are added when the form is
+saved, so that a copy never receives more than its original.
+"""
+
+from collections.abc import Collection, Iterator
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
+
+from django import forms
+from django.http import QueryDict
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from ..actions.access.actor import Actor
+from ..actions.access.visible import get_forbidden_types, get_offered_types
+from ..actions.endpoints.chat import has_default_rate
+from ..actions.endpoints.formats import LATEST, SNAPSHOT, get_current_versions, remove_personal_paths
+from ..actions.endpoints.keys import get_current_schemes, load_active_keys
+from ..core.matching.subscriptions import matches
+from ..models import Endpoint
+from ..pages import texts
+from ..pages.endpoint_form.base import Data, Fields, Section, Values
+from ..pages.endpoint_form.batches import BatchSection
+from ..pages.endpoint_form.credentials import CredentialsSection
+from ..pages.endpoint_form.debounce import DebounceSection
+from ..pages.endpoint_form.delivery import FormatSection, RateLimitSection
+from ..pages.endpoint_form.filters import FiltersSection
+from ..pages.endpoint_form.form import EndpointForm
+from ..pages.endpoint_form.headers import HeadersSection
+from ..pages.endpoint_form.retries import RetriesSection
+
+if TYPE_CHECKING:
+    from .forms import CustomerEndpointForm
+
+# The query parameter and the hidden input with the original's ID.
+ORIGINAL_FIELD: Final = "copy_of"
+_COPIED_SECTIONS: Final = (
+    FiltersSection,
+    RateLimitSection,
+    DebounceSection,
+    BatchSection,
+    FormatSection,
+    RetriesSection,
+)
+# The arguments of `register_endpoint()` that restrict what an endpoint receives, apart from its events.
+_RESTRICTION_LABELS: Final = {
+    "tenant_id": gettext_lazy("Events of one customer only"),
+    "environment": gettext_lazy("Test events only"),
+    "identity_ids": gettext_lazy("Events of selected objects only"),
+    "filter": gettext_lazy("Payload filter"),
+    "channels": gettext_lazy("Channels"),
+    "debounce": gettext_lazy("Debouncing"),
+    "fields": gettext_lazy("Selected payload fields only, without personal data"),
+    "expires_at": gettext_lazy("Expiry date"),
+}
+
+
+def build_draft(source: EndpointForm, blank: EndpointForm, original: Endpoint) -> QueryDict:
+    """Return the input that copies an endpoint.
+
+    Args:
+        source: The original's settings form.
+        blank: The form for a new endpoint of the same type, which can have fewer fields and choices.
+    """
+    values: dict[str, Any] = {
+        field.name: field.value()
+        for section in source.sections
+        if isinstance(section, _COPIED_SECTIONS)
+        for field in section.bound_fields
+    }
+    values["api_version"] = LATEST if _has_current_pin(original) else None
+    values["signing"] = list(get_current_schemes(load_active_keys(original)))
+    values["events"] = list(_select_events(source.actor, original))
+    if original.description:
+        values["description"] = _("Copy of %(name)s") % {"name": original.description}
+    if has_default_rate(original):  # The copy gets the default of its own URL.
+        values |= {"rate_limit": None, "burst": None}
+    draft = QueryDict(mutable=True)
+    for name, value in values.items():
+        items = value if isinstance(value, list) else [value]
+        field = blank.fields.get(name)
+        is_offered = not isinstance(field, forms.ChoiceField) or all(map(field.valid_value, items))
+        if value is not None and is_offered:
+            draft.setlist(name, [str(item) for item in items])
+    return draft
+
+
+def _has_current_pin(original: Endpoint) -> bool:
+    return original.pinned_versions == get_current_versions()
+
+
+def _select_events(actor: Actor, original: Endpoint) -> Iterator[str]:
+    """Yield the original's patterns. One that includes a forbidden type is replaced with its other types."""
+    forbidden_types = get_forbidden_types(actor)
+    offered_types = [event_type.name for event_type in get_offered_types(actor)]
+    for pattern in original.events:
+        if any(matches(pattern, name) for name in forbidden_types):
+            yield from (name for name in offered_types if matches(pattern, name))
+        else:
+            yield pattern
+
+
+def find_restrictions(actor: Actor, original: Endpoint) -> Values:
+    """Return the original's restrictions that a new endpoint of this actor would lack, by argument."""
+    values = {name: getattr(original, name) for name in _RESTRICTION_LABELS}
+    if actor.scope == "tenant":
+        values["tenant_id"] = None
+    if original.environment == (actor.environment or "live"):
+        values["environment"] = None
+    if original.payload_mode != SNAPSHOT:
+        values["fields"] = None
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def apply_restrictions(actor: Actor, original: Endpoint, submitted: Collection[str], values: Values) -> None:
+    """Add the original's restrictions to a copy's arguments, unless the form has submitted their fields."""
+    values |= {
+        name: value for name, value in find_restrictions(actor, original).items() if name not in submitted
+    }
+    if "fields" in values:
+        values["payload_mode"] = SNAPSHOT
+        values["fields"] = remove_personal_paths(values["events"], original.fields)
+
+
+class DuplicateSection(Section[Endpoint]):
+    """Says what a copy gets from its original."""
+
+    template_name = "webhooks_app/portal/duplicate.html"
+    form: "CustomerEndpointForm"
+
+    def get_fields(self) -> Fields:
+        """Return the field that submits the original's ID."""
+        original = self.form.original
+        if original is None:
+            return {}
+        self._original = original
+        field = forms.CharField(required=False, widget=forms.HiddenInput, initial=original.public_id)
+        return {ORIGINAL_FIELD: field}
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Do nothing, because the restrictions are added after all sections."""
+
+    @property
+    def original_name(self) -> str:
+        """The name of the original."""
+        return texts.get_endpoint_names(self._original).label
+
+    @cached_property
+    def omitted(self) -> list[str]:
+        """The titles of the sections in which the original has credentials or headers."""
+        source = EndpointForm(None, actor=self.form.actor, instance=self._original)
+        titles = []
+        for section in source.sections:
+            if isinstance(section, HeadersSection) and section.summary:
+                titles.append(f"{section.title} ({section.summary})")
+            elif isinstance(section, CredentialsSection) and (section.summary or section.stored):
+                titles.append(str(section.title))
+        return titles
+
+    @cached_property
+    def fixed_restrictions(self) -> list[str]:
+        """The labels of the restrictions for which the form has no field."""
+        names = find_restrictions(self.form.actor, self._original)
+        return [str(_RESTRICTION_LABELS[name]) for name in names if name not in self.form.fields]
+
+    @property
+    def loses_versions(self) -> bool:
+        """Whether the original is pinned to payload versions that the form cannot select."""
+        can_pin = "api_version" in self.form.fields and _has_current_pin(self._original)
+        return self._original.pinned_versions is not None and not can_pin

@@ -47,6 +47,7 @@ class Server:
     def _respond(self, request, response):
         if self.allows_cache:
             response["Cache-Control"] = "no-cache, private"
+            response["Permissions-Policy"] = "unload=()"  # The admin's handler would keep its pages out.
         if request.method != "POST" or request.headers.get("Sec-Fetch-Mode") != "navigate":
             return response
         self.submissions += 1

@@ -75,7 +75,6 @@ def check_cell(tab, scene, form_name, habit_name):
         form.first_step and habit_name not in HABITS_OF_A_CONFIRMATION
     ):
         return
-    print("cell:", form_name, "/", habit_name)
     tab.start(form)
     before = form.count_actions(scene.receiver)
     HABITS[habit_name](tab)

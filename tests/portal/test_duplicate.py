@@ -147,7 +147,9 @@ def test_personal_fields_are_not_copied(visitor, mode):
         create(), payload_mode=mode, fields=["email", "total"], acknowledged_fields=["order.paid:email"]
     )
     client = visitor("jo@acme")
-    copy = save(client, open_form(client, original))
+    page = open_form(client, original)
+    assert "A payload filter that uses them can match more events" in page.text
+    copy = save(client, page)
     expected = ("thin", []) if mode == "fat" else ("snapshot", ["total"])
     assert (copy.payload_mode, copy.fields, copy.acknowledged_fields) == (*expected, [])
 
@@ -193,6 +195,16 @@ def test_chat_format_and_rate_follow_the_new_url(visitor, original_url, original
     assert (copy.format, copy.rate_limit and copy.rate_limit["per_second"]) == expected
 
 
+@pytest.mark.parametrize("options", [PORTAL_OPTIONS, ["format"]])
+def test_rate_is_copied_unless_the_copy_gets_a_default(visitor, settings, options):
+    configure(settings, PORTAL_OPTIONS=options)
+    rate = {"per_second": 1, "burst": 4}
+    values = {"tenant": "acme", "format": "raw", "rate_limit": rate, "description": "x" * 500}
+    client = visitor("jo@acme")
+    page = open_form(client, endpoints.create(SLACK_URL, ["*"], **values).endpoint)
+    assert save(client, page, url=f"{SLACK_URL}2").rate_limit == rate
+
+
 def test_copy_has_the_originals_destination_type(visitor, settings):
     configure(settings, DESTINATIONS=["redis"])
     client = visitor("jo@acme")
@@ -232,7 +244,8 @@ def test_permissions_and_limits_apply(visitor, settings):
 
 
 def test_copy_survives_an_expired_login(visitor, client):
-    original = create(identity_ids=["7"])
+    long_filter = {"data.shop": {"$in": [f"{number:036}" for number in range(60)]}}
+    original = create(identity_ids=["7"], filter=long_filter)
     client = visitor("jo@acme")
     submitted = fields_of(open_form(client, original).text, url=OTHER_URL, description="Staging")
     user = client.get("/portal/").wsgi_request.user
@@ -240,11 +253,13 @@ def test_copy_survives_an_expired_login(visitor, client):
     assert client.post(ADD, submitted).status_code == 302
     client.force_login(user)
     copy = save(client, client.get(ADD))
-    assert (copy.description, copy.identity_ids) == ("Staging", ["7"])
+    assert (copy.description, copy.identity_ids, copy.filter) == ("Staging", ["7"], long_filter)
 
 
 def test_template_that_would_lose_a_restriction_is_not_shown(visitor, settings, tmp_path):
-    override_templates(settings, tmp_path, {"portal/fields.html": "{{ form.url }}"})
+    override_templates(
+        settings, tmp_path, {"portal/fields.html": "{{ form.url }}{{ request.get_full_path }}"}
+    )
     client = visitor("jo@acme")
     assert open_form(client, create()).status_code == 200
     assert "restrictions that the form cannot copy" in open_form(client, create(channels=["eu"])).text

@@ -377,7 +377,7 @@ def test_repeated_submission_acts_once_and_offers_a_rotation(customer_client: Cl
     assert f'href="{url}"' in repeated
     sent = form(customer_client, url, overlap="0")
     assert "whsec_" in text_of(customer_client.post(url, sent))
-    repeated = customer_client.post(url, sent).text
+    repeated = customer_client.post(url, {**sent, "overlap": "168"}).text
     assert "The secret was rotated." in repeated
     assert "whsec_" not in repeated
 
@@ -402,6 +402,19 @@ def test_unfinished_submission_is_neither_confirmed_nor_denied(
     page = text_of(customer_client.post(f"{ROOT}add/", sent))
     assert "Check the result" in page
     assert "added" not in page
+
+
+def test_settings_can_be_resubmitted_after_a_server_error(
+    customer_client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = f"{ROOT}{rows.endpoint(tenant_id='acme').public_id}/settings/"
+    sent = form(customer_client, url, description="Mine")
+    with monkeypatch.context() as patch:
+        patch.setattr("webhooks_app.portal.webhooks.update_endpoint", lambda *_, **__: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            customer_client.post(url, sent)
+    customer_client.post(url, sent)
+    assert Endpoint.objects.get().description == "Mine"
 
 
 def test_rejected_form_can_be_resubmitted(customer_client: Client) -> None:

@@ -47,15 +47,18 @@ def create_token() -> str:
 
 
 @contextmanager
-def submit_once(request: HttpRequest, caller: str, *, allow_edits: bool = True) -> Iterator[RecordEndpoint]:
+def submit_once(
+    request: HttpRequest, caller: str, *, allow_edits: bool = True, released_by: type[Exception] = ActionError
+) -> Iterator[RecordEndpoint]:
     """Run the block at most once for a form's token and input, and raise AlreadySubmitted for a duplicate.
 
-    If the block raises ActionError, the token is released so that the form can be submitted again. A form
-    without a token is not protected.
+    A form without a token is not protected.
 
     Args:
         caller: Identifies the account or user that the token belongs to.
         allow_edits: Whether the form can be submitted again with other input, as after the Back button.
+        released_by: The errors after which the form can be submitted again. After any other, the action may
+            have happened.
     """
     token = request.POST.get(FIELD_NAME, "")
     if not token:
@@ -90,7 +93,7 @@ def submit_once(request: HttpRequest, caller: str, *, allow_edits: bool = True) 
 
     try:
         yield record_endpoint
-    except ActionError:
+    except released_by:
         rows.delete()
         raise
 

@@ -16,8 +16,9 @@ from django.utils.translation import gettext_lazy
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_forbidden_types, get_offered_types
 from ..actions.endpoints.chat import has_default_rate
-from ..actions.endpoints.formats import LATEST, SNAPSHOT, get_current_versions, remove_personal_paths
+from ..actions.endpoints.formats import LATEST, SNAPSHOT, THIN, get_current_versions, remove_personal_paths
 from ..actions.endpoints.keys import get_current_schemes, load_active_keys
+from ..core.formats.chat import CHAT_FORMATS
 from ..core.matching.subscriptions import matches
 from ..models import Endpoint
 from ..pages import texts
@@ -52,6 +53,7 @@ _RESTRICTION_LABELS: Final = {
     "filter": gettext_lazy("Payload filter"),
     "channels": gettext_lazy("Channels"),
     "debounce": gettext_lazy("Debouncing"),
+    "rate_limit": gettext_lazy("Rate limit"),
     "fields": gettext_lazy("Selected payload fields only, without personal data"),
     "expires_at": gettext_lazy("Expiry date"),
 }
@@ -75,7 +77,8 @@ def build_draft(source: EndpointForm, blank: EndpointForm, original: Endpoint) -
     values["events"] = list(_select_events(source.actor, original))
     if original.description:
         values["description"] = _("Copy of %(name)s") % {"name": original.description}
-    if has_default_rate(original):  # The copy gets the default of its own URL.
+        values["description"] = values["description"][: Endpoint._meta.get_field("description").max_length]
+    if _has_replaceable_rate(original):
         values |= {"rate_limit": None, "burst": None}
     draft = QueryDict(mutable=True)
     for name, value in values.items():
@@ -85,6 +88,11 @@ def build_draft(source: EndpointForm, blank: EndpointForm, original: Endpoint) -
         if value is not None and is_offered:
             draft.setlist(name, [str(item) for item in items])
     return draft
+
+
+def _has_replaceable_rate(original: Endpoint) -> bool:
+    """Return whether the copy gets the default rate of its own chat service instead."""
+    return original.format in CHAT_FORMATS and has_default_rate(original)
 
 
 def _has_current_pin(original: Endpoint) -> bool:
@@ -111,6 +119,8 @@ def find_restrictions(actor: Actor, original: Endpoint) -> Values:
         values["environment"] = None
     if original.payload_mode != SNAPSHOT:
         values["fields"] = None
+    if _has_replaceable_rate(original):
+        values["rate_limit"] = None
     return {name: value for name, value in values.items() if value is not None}
 
 
@@ -164,6 +174,11 @@ class DuplicateSection(Section[Endpoint]):
         """The labels of the restrictions for which the form has no field."""
         names = find_restrictions(self.form.actor, self._original)
         return [str(_RESTRICTION_LABELS[name]) for name in names if name not in self.form.fields]
+
+    @property
+    def loses_personal_fields(self) -> bool:
+        """Whether the original gets personal fields, which a new endpoint cannot."""
+        return bool(self._original.acknowledged_fields) and self._original.payload_mode != THIN
 
     @property
     def loses_versions(self) -> bool:

@@ -155,11 +155,17 @@ def build_endpoint_form(
     )
     draft = pop_draft(request)
     original = None if endpoint else _find_original(request, actor, draft)
-    if original and not request.POST and (draft is None or draft.get(ORIGINAL_FIELD) != original.public_id):
+    if original and not request.POST:
         source = build_form(None, instance=original)
         blank = build_form(None, type_name=original.kind, wants_pull=original.pull)
-        draft = build_draft(source, blank, original)
-        draft.update({"pull": "1"} if original.pull else {TYPE_FIELD: original.kind})
+        copied = build_draft(source, blank, original)
+        if draft is None or draft.get(ORIGINAL_FIELD) != original.public_id:
+            draft = copied
+            draft.update({"pull": "1"} if original.pull else {TYPE_FIELD: original.kind})
+        else:  # A draft omits long values.
+            draft = draft.copy()
+            for name in ("filter", "channels"):
+                draft.setdefault(name, copied.get(name, ""))
     return build_form(
         request.POST or None,
         instance=endpoint,

@@ -9,6 +9,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.visible import visible_endpoints
 from ..core.formats.chat import CHAT_FORMATS
 from ..destinations.kinds import is_signed
+from ..exceptions import ActionError
 from ..models import Endpoint
 from ..pages import submissions, texts
 from .page import render
@@ -16,11 +17,16 @@ from .visit import get_account
 
 
 def submit_once(
-    request: HttpRequest, actor: Actor, *, allow_edits: bool = True
+    request: HttpRequest,
+    actor: Actor,
+    *,
+    allow_edits: bool = True,
+    released_by: type[Exception] = ActionError,
 ) -> AbstractContextManager[submissions.RecordEndpoint]:
-    """Run the block at most once, and raise `AlreadySubmitted` for a duplicate."""
+    """Run the block at most once for the actor's account. See `pages.submissions`."""
     # The actor's ID can change when the session is renewed, which the form outlives.
-    return submissions.submit_once(request, get_account(actor).digest, allow_edits=allow_edits)
+    caller = get_account(actor).digest
+    return submissions.submit_once(request, caller, allow_edits=allow_edits, released_by=released_by)
 
 
 def find_first_result(actor: Actor, duplicate: submissions.AlreadySubmitted) -> Endpoint | None:

@@ -76,7 +76,7 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
     response = render(request, "add", form=form, is_url_valid=is_url_valid)
     # A project's own template may omit the input, without which the copy would lose its restrictions.
     is_restricted = form.original is not None and find_restrictions(actor, form.original)
-    if is_restricted and ORIGINAL_FIELD.encode() not in response.content:
+    if is_restricted and f'name="{ORIGINAL_FIELD}"'.encode() not in response.content:
         raise Conflict("the form cannot carry the endpoint's restrictions", code="cannot_duplicate")
     return response
 
@@ -101,7 +101,7 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
     form = RotateForm(request, endpoint)
     if form.is_valid():
         try:
-            with submit_once(request, actor) as record_endpoint:
+            with submit_once(request, actor, allow_edits=False) as record_endpoint:
                 rotated = rotate_secret(actor, endpoint, **form.values())
                 record_endpoint(endpoint)
         except InvalidRequest as error:

@@ -150,7 +150,8 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     if form.is_valid():
         try:
             if form.changes:
-                with submit_once(request, actor):
+                # The revision keeps a retry from saving twice.
+                with submit_once(request, actor, released_by=Exception):
                     update_endpoint(actor, endpoint, form.changes, check=partial(_check_revision, request))
         except ActionError as error:
             form.add_action_error(error, summary=" ".join(describe_error(error)))

@@ -1,5 +1,6 @@
 """How much memory the bodies of a send group need. `scheduling.admission` has the budget for it."""
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate, islice
 from typing import Final
@@ -21,7 +22,7 @@ def _get_memory_limit(endpoint: EndpointSnapshot) -> int:
 def count_fitting_bodies(endpoint: EndpointSnapshot, sizes: Iterable[int]) -> int:
     """Return how many of a send group's bodies may be in memory together. The first one always may."""
     max_bytes = _get_memory_limit(endpoint)
-    return 1 + sum(total <= max_bytes for total in accumulate(islice(sizes, 1, None)))
+    return 1 + bisect_right(list(accumulate(islice(sizes, 1, None))), max_bytes)
 
 
 def count_extra_bytes(endpoint: EndpointSnapshot, group: SendGroup) -> int:

@@ -293,8 +293,7 @@ def _apply_limits(
         if remaining <= 0 or endpoint_id in rate_limited:
             continue
         endpoint = endpoints[endpoint_id]
-        group = _fit_into_memory(wanted_group, endpoint, capacity)
-        extra_bytes = count_extra_bytes(endpoint, group)
+        group, extra_bytes = _fit_into_memory(wanted_group, endpoint, capacity)
         if not capacity.has_slot_for(endpoint, extra_bytes):
             if not capacity.has_memory_for(endpoint, extra_bytes):
                 choice.ids_without_memory.add(endpoint_id)
@@ -323,11 +322,14 @@ def _apply_limits(
             bulk_slots -= is_bulk
 
 
-def _fit_into_memory(group: SendGroup, endpoint: EndpointSnapshot, capacity: Capacity) -> SendGroup:
-    """Return the send group, or only its first delivery if there is no memory for all of them."""
-    if len(group) == 1 or endpoint.atomic_batches:
-        return group
-    return group if capacity.has_slot_for(endpoint, count_extra_bytes(endpoint, group)) else group[:1]
+def _fit_into_memory(
+    group: SendGroup, endpoint: EndpointSnapshot, capacity: Capacity
+) -> tuple[SendGroup, int]:
+    """Return the send group and its extra bytes. Without memory for all deliveries, keep only the first."""
+    extra_bytes = count_extra_bytes(endpoint, group)
+    if len(group) == 1 or endpoint.atomic_batches or capacity.has_slot_for(endpoint, extra_bytes):
+        return group, extra_bytes
+    return group[:1], count_extra_bytes(endpoint, group[:1])
 
 
 def _find_suspects(groups: Sequence[SendGroup]) -> list[SendGroup]:

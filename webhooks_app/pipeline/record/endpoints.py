@@ -19,7 +19,7 @@ from ..scheduling.scheduler_state import get_scheduler_state
 from ..scheduling.states import EPOCH, States
 from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
 from .outcomes import EvaluatedAttempt, OutageCheck, apply_outcomes
-from .pacing import FinishedGroups, build_sample, update_idle_latency
+from .pacing import FinishedGroups, build_sample, was_receiver_idle
 
 
 @dataclass(slots=True)
@@ -157,33 +157,35 @@ def _group_by_endpoint(evaluated: Sequence[EvaluatedAttempt]) -> dict[int, list[
 
 
 def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
-    """Add the outcomes to the endpoint's counters.
+    """Add one lease's outcomes to the endpoint's counters.
 
     A request from an earlier generation (see `pipeline.work`) may have gone to the endpoint's previous URL.
     Its outcome therefore does not update the latency or the time of the last success.
     """
-    for each in outcomes:
-        is_stale = each.delivery.generation != state.generation
-        if not (is_stale or each.result.interrupted_ms) and (
-            each.result.http_status is not None
-            or each.succeeded
-            or each.responsiveness in ("hung", "unreachable")
+    was_idle = was_receiver_idle(outcomes[0].endpoint.state)
+    for attempt in outcomes:
+        is_stale = attempt.delivery.generation != state.generation
+        if not (is_stale or attempt.result.interrupted_ms) and (
+            attempt.result.http_status is not None
+            or attempt.succeeded
+            or attempt.responsiveness in ("hung", "unreachable")
         ):
-            state.latency_ms = smooth_latency(state.latency_ms, each.result.duration_ms)
-            update_idle_latency(state, each)
+            state.latency_ms = smooth_latency(state.latency_ms, attempt.result.duration_ms)
+            if (was_idle or state.idle_latency_ms is None) and attempt.result.ok:
+                state.idle_latency_ms = smooth_latency(state.idle_latency_ms, attempt.result.duration_ms)
         # An attempt that awaits a receipt is counted when the receipt arrives.
-        if each.delivery.is_ping or each.awaits_receipt:
+        if attempt.delivery.is_ping or attempt.awaits_receipt:
             continue
-        if each.succeeded:
+        if attempt.succeeded:
             state.delivered += 1
             if not is_stale:
                 state.last_success_at = now
-        elif each.fails_permanently:
+        elif attempt.fails_permanently:
             # An event that cannot be rendered must not make the endpoint count as unproven.
-            state.failed += not each.send_result.is_unrenderable
+            state.failed += not attempt.send_result.is_unrenderable
             # Despite its name, this counter includes every delivery that finishes without success.
             state.dead_lettered += 1
-        elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
+        elif attempt.delivery.trigger == "schedule" and attempt.outcome.error != "internal_error":
             state.retried += 1
 
 

@@ -55,10 +55,12 @@ MAX_TIMESTAMP = 253_402_300_799.0
 class EvaluatedAttempt:
     """An attempt with its outcome, ready to be recorded.
 
-    `due_at` is the delivery's next due time, or None to leave it unchanged.
+    `endpoint` is as it was at the time of the claim. `due_at` is the delivery's next due time, or None to
+    leave it unchanged.
     """
 
     lease: Lease
+    endpoint: EndpointSnapshot
     delivery: ClaimedDelivery
     send_result: SendResult
     outcome: Outcome
@@ -66,11 +68,6 @@ class EvaluatedAttempt:
     responsiveness: Responsiveness
     due_at: datetime | None = None
     may_be_rate_limited: bool = False
-
-    @property
-    def endpoint(self) -> EndpointSnapshot:
-        """The endpoint at the time of the claim."""
-        return self.lease.endpoints[self.delivery.endpoint_id]
 
     @property
     def fails_permanently(self) -> bool:
@@ -128,7 +125,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
     if result.ok and receipt_seconds is None and parse_control_header(result, policy) is None:
         outcome = get_success_outcome(delivery.step, delivery.deferrals)
         return EvaluatedAttempt(
-            lease, delivery, send_result, outcome, result, classify_responsiveness(result)
+            lease, endpoint, delivery, send_result, outcome, result, classify_responsiveness(result)
         )
     context = DeliveryContext(
         trigger=delivery.trigger,
@@ -162,7 +159,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
     is_busy = may_be_limited and outcome.hold_until is not None
     responsiveness = "busy" if is_busy else classify_responsiveness(result)
     return EvaluatedAttempt(
-        lease, delivery, send_result, outcome, result, responsiveness, due_at, may_be_limited
+        lease, endpoint, delivery, send_result, outcome, result, responsiveness, due_at, may_be_limited
     )
 
 

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 
-from ...core.retries.health import get_worst_responsiveness, smooth_latency
+from ...core.retries.health import get_worst_responsiveness
 from ...core.retries.pacing import RECENT_FAILURE_PERIOD, Sample
 from ...models import EndpointState
 from ..scheduling.states import EPOCH
@@ -13,13 +13,10 @@ from .outcomes import EvaluatedAttempt
 FinishedGroups = Counter[str]
 
 
-def update_idle_latency(state: EndpointState, attempt: EvaluatedAttempt) -> None:
-    """Include the response time of the first success, and of each one that cannot have been queued."""
-    claimed_state = attempt.endpoint.state
+def was_receiver_idle(claimed_state: EndpointState) -> bool:
+    """Return whether the requests of a claim cannot have been queued behind others."""
     # After a timeout, the receiver can still be working on the abandoned requests.
-    was_idle = _count_claims(claimed_state).total() == 1 and not claimed_state.consecutive_failures
-    if attempt.result.ok and (was_idle or state.idle_latency_ms is None):
-        state.idle_latency_ms = smooth_latency(state.idle_latency_ms, attempt.result.duration_ms)
+    return _count_claims(claimed_state).total() == 1 and not claimed_state.consecutive_failures
 
 
 def build_sample(

@@ -91,7 +91,7 @@ class Stage:
         self._worker = self._processes.enter_context(worker)
 
     def start_worker(self, *, processes: int = 2, is_standalone: bool = False) -> None:
-        """Start a Celery worker or `webhooks_run`, and warm it up with a few small backlogs."""
+        """Start a Celery worker or `webhooks_run`, and warm it up."""
         url = self.url
         if self._relay is not None:
             url = url.replace(f":{self.servers.postgres.port}/", f":{self._relay.port}/")
@@ -100,6 +100,10 @@ class Stage:
             self.add_worker(StandaloneWorker(url, queue=STANDALONE_QUEUE))
         else:
             self.add_worker(Worker(url, processes=processes))
+        self.warm_up()
+
+    def warm_up(self) -> None:
+        """Let the worker deliver a few small backlogs."""
         warm = self.receiver.endpoint("warm-up")
         filling.add_endpoints([("warm-up", warm)] * 20)
         for _ in range(WARM_UP_ROUNDS):

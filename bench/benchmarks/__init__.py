@@ -61,6 +61,7 @@ BROKERS = ("nats-server", "rabbitmq-server")
 ROWS = {
     "throughput_1": Row("throughput", "one_endpoint"),
     "throughput_10": Row("throughput", "ten_endpoints"),
+    "delivery_counts": Row("counts", "count_work", in_quick=False),
     "https": Row("throughput", "https"),
     "https_hosts": Row("throughput", "https_hosts", in_quick=False),
     "brokers": Row("brokers", "compare_with_https", in_quick=False, packages=BROKERS),

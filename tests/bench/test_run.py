@@ -48,6 +48,15 @@ def test_a_quick_run_measures_each_limited_receiver():
         assert metrics[f"{customer.group}_duplicates"] == metrics[f"{customer.group}_unfinished"] == 0
 
 
+@pytest.mark.e2e
+def test_a_quick_run_counts_the_work_per_delivery():
+    metrics = run_quickly("delivery_counts")
+    # A delivery is signed and sent on its own, but shares its statements with others.
+    assert metrics["calls_per_delivery"] > 100
+    assert 0 < metrics["statements_per_delivery"] < metrics["buffers_per_delivery"]
+    assert metrics["wal_bytes_per_delivery"] > 0
+
+
 def test_unknown_benchmark_name_is_rejected():
     done = subprocess.run(
         [sys.executable, "-m", "bench", "--only", "nonsense"], cwd=ROOT, capture_output=True, text=True

@@ -263,3 +263,13 @@ def test_template_that_would_lose_a_restriction_is_not_shown(visitor, settings, 
     client = visitor("jo@acme")
     assert open_form(client, create()).status_code == 200
     assert "restrictions that the form cannot copy" in open_form(client, create(channels=["eu"])).text
+
+
+@pytest.mark.parametrize("name", ["'copy_of'", "copy_of"])
+def test_template_can_write_the_hidden_input_itself(visitor, settings, tmp_path, name):
+    template = f'<input type="hidden" name={name} value="{{{{ form.copy_of.value }}}}">'
+    override_templates(settings, tmp_path, {"portal/fields.html": template})
+    client = visitor("jo@acme")
+    page = open_form(client, create(channels=["eu"]))
+    assert page.status_code == 200
+    assert save(client, page, events_typed="order.*").channels == ["eu"]

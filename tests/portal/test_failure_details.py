@@ -123,6 +123,7 @@ def test_failed_token_request_shows_its_code_to_those_who_may_read_responses(
     page = visitor("jo@acme").get(path).text
     assert "client ID, client secret, token URL" in page
     assert "There was no response" not in page
+    assert "was not sent" not in page  # The receiver may have rejected an earlier token.
     assert code in page
     assert code in admin_client.get(page_url("delivery", delivery.pk)).text
 

@@ -148,7 +148,10 @@ class ApiKeyAdmin(ReadOnlyAdmin):
             except ActionError as error:
                 add_action_errors(form, error)
             except AlreadySubmitted:
-                advice = "A new key is shown only once. If you have not copied it, revoke it and add another."
+                advice = (
+                    "Check whether the key is listed. A new key is shown only once. If you have not copied "
+                    "it, revoke it and add another."
+                )
                 messages.warning(request, f"{ALREADY_SUBMITTED} {advice}")
                 return self.response_post_save_add(request, None)
             else:

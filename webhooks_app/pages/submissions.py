@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from secrets import token_urlsafe
 from typing import Final
+from urllib.parse import quote
 
 from django.db import IntegrityError, transaction
 from django.http import HttpRequest
@@ -68,7 +69,8 @@ def submit_once(
     now = transactions.db_now(alias)
     submitted = sorted(item for item in request.POST.lists() if item[0] not in _IGNORED_FIELDS)
     fingerprint = _hash(request.path, submitted)
-    key = f"form:{fingerprint if allow_edits else _hash(request.path, token)}"
+    # During an upgrade, the processes of earlier releases use the token's key too.
+    key = f"form:{fingerprint}" if allow_edits else f"portal:{quote(token)[:64]}"
     rows = IdempotencyRecord.objects.using(alias).filter(caller=caller, key=key)
     try:
         with transaction.atomic(using=alias):

@@ -1,5 +1,6 @@
 """Views for creating an endpoint, rotating its secret and showing test results."""
 
+import re
 from typing import Any, Final, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
@@ -24,7 +25,7 @@ from ..pages import texts
 from ..pages.attempts import describe_attempt, extract_response_message
 from ..pages.consumers import build_consumer_context
 from ..pages.readiness import get_page_status, is_ready
-from ..pages.submissions import AlreadySubmitted
+from ..pages.submissions import FIELD_NAME, AlreadySubmitted, create_token
 from ..pages.verification import build_samples
 from ..pages.webhook import get_waiting_reason
 from ..routing import reverse_url
@@ -37,6 +38,7 @@ from .page import customer_view, is_delayed, render
 
 # In a signature test, these status codes show that the receiver rejected the invalid signature.
 REJECTION_STATUSES: Final = range(400, 500)
+_ORIGINAL_INPUT: Final = re.compile(rf"""<input\b(?:[^>"]|"[^"]*")*?\sname=["']?{ORIGINAL_FIELD}\b""")
 
 
 @customer_view
@@ -73,10 +75,12 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
             return render_lost_secret(request, "add", endpoint, is_done=endpoint is not None)
         form.add_error(None, _describe_first_submission(request, endpoint))
         return render(request, "add", form=form, was_submitted=True)
-    response = render(request, "add", form=form, is_url_valid=is_url_valid)
+    # The form keeps its token, because an earlier, stopped submission may have added the endpoint.
+    token = request.POST.get(FIELD_NAME) or create_token()
+    response = render(request, "add", form=form, is_url_valid=is_url_valid, once=token)
     # A project's own template may omit the input, without which the copy would lose its restrictions.
     is_restricted = form.original is not None and find_restrictions(actor, form.original)
-    if is_restricted and f'name="{ORIGINAL_FIELD}"'.encode() not in response.content:
+    if is_restricted and not _ORIGINAL_INPUT.search(response.text):
         raise Conflict("the form cannot carry the endpoint's restrictions", code="cannot_duplicate")
     return response
 

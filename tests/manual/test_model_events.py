@@ -76,8 +76,8 @@ def test_first_example_works_in_a_new_project(tmp_path):
     order = {"id": 1, "status": "open", "total": "5.00", "email": ""}
     assert sent == [
         ("order.created", "7", 1, {**order, "lines": []}),
-        ("order.updated", "7", 2, {**order, "lines": [1]}),
-        ("order.deleted", "7", 3, {**order, "lines": [1]}),
+        ("order.updated", "7", 2, {**order, "lines": [{"id": 1, "sku": "pen"}]}),
+        ("order.deleted", "7", 3, {**order, "lines": [{"id": 1, "sku": "pen"}]}),
     ]
 
 

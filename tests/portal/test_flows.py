@@ -101,3 +101,17 @@ def test_stored_rate_stays_if_the_endpoint_was_not_posting_to_chat(db):
     rate = {"per_second": 0.06, "burst": 4}
     endpoint = endpoints.create(FLOW, ["*"], tenant="acme", rate_limit=rate).endpoint
     assert endpoints.update(endpoint, url=OTHER_URL).rate_limit == rate
+
+
+@pytest.mark.parametrize(("url", "name"), [(SLACK, "slack"), (FLOW, "teams")])
+def test_rate_that_the_caller_passes_stays_after_the_chat(db, url, name):
+    endpoint = endpoints.create(url, ["*"], tenant="acme", format=name).endpoint
+    rate = endpoint.rate_limit
+    assert endpoints.update(endpoint, url=OTHER_URL, format="envelope", rate_limit=rate).rate_limit == rate
+
+
+@pytest.mark.parametrize("new_url", [FLOW, SLACK])
+def test_own_rate_that_equals_another_default_stays_at_a_new_service(db, new_url):
+    rate = {"per_second": 2, "burst": 4}
+    endpoint = endpoints.create(OTHER_URL, ["*"], tenant="acme", format="teams", rate_limit=rate).endpoint
+    assert endpoints.update(endpoint, url=new_url).rate_limit == rate

@@ -42,10 +42,11 @@ def apply_service_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapp
     """
     url = str(changes.get("url", endpoint.url))
     format_name = str(changes.get("format", endpoint.format))
+    if find_chat_target(url, format_name) is None and has_default_rate(endpoint):
+        return {"rate_limit": None, **changes}
     service = find_limited_service(url, format_name)
-    is_new_service = service not in (None, find_limited_service(endpoint.url, endpoint.format))
-    loses_default = has_default_rate(endpoint) and find_chat_target(url, format_name) is None
-    if not (is_new_service or loses_default):
+    previous_service = find_limited_service(endpoint.url, endpoint.format)
+    if service is None or service is previous_service:
         return changes
     try:
         stored_rate = parse_rate(endpoint.rate_limit)
@@ -53,9 +54,10 @@ def apply_service_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapp
         is_changed = parse_rate(changes.get("rate_limit", endpoint.rate_limit)) != stored_rate
     except InvalidValue:  # The validation of the fields reports it.
         return changes
-    if is_changed or not (stored_rate is None or has_default_rate(endpoint)):
+    is_default = stored_rate is None or (previous_service and is_default_rate(previous_service, stored_rate))
+    if is_changed or not is_default:
         return changes
-    return {**changes, "rate_limit": asdict(DEFAULT_RATES[service]) if service else None}
+    return {**changes, "rate_limit": asdict(DEFAULT_RATES[service])}
 
 
 def has_default_rate(endpoint: Endpoint) -> bool:

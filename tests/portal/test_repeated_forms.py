@@ -4,8 +4,9 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.portal.editing import OTHER_URL, URL, create
+from tests.portal.editing import OTHER_URL, URL, configure
 from tests.support.pages.admin import fields_of, list_url
+from webhooks_app import endpoints
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, IdempotencyRecord
 
 ADD = "/portal/add/"
@@ -30,10 +31,12 @@ def test_corrected_form_does_not_add_a_second_endpoint_unnoticed(visitor, detour
     assert Endpoint.objects.count() == 2
 
 
-@pytest.mark.parametrize("action", ["add", "rotate"])
-def test_submission_that_an_earlier_release_has_handled_is_not_repeated(visitor, action):
+@pytest.mark.parametrize("action", ["add", "secret", "consumer"])
+def test_submission_that_an_earlier_release_has_handled_is_not_repeated(visitor, settings, action):
+    configure(settings, PULL_ENDPOINTS=True)
+    endpoint = endpoints.create_pull(["order.*"], tenant="acme").endpoint
     client = visitor("jo@acme")
-    path = ADD if action == "add" else f"/portal/{create().public_id}/secret/"
+    path = ADD if action == "add" else f"/portal/{endpoint.public_id}/{action}/"
     fields = fill_in(client, path)
     assert client.post(path, fields).status_code == 200
     # This is what 0.11.0 stores.

@@ -22,7 +22,7 @@ def show_consumer(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     token = ""
     if request.method == "POST":
         try:
-            with submit_once(request, actor) as record_endpoint:
+            with submit_once(request, actor, allow_edits=False) as record_endpoint:
                 token = rotate_token(actor, endpoint)
                 record_endpoint(endpoint)
         except AlreadySubmitted as duplicate:

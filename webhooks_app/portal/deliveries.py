@@ -348,7 +348,7 @@ def resend_delivery(request: HttpRequest, actor: Actor, id: str) -> HttpResponse
         return HttpResponseNotAllowed(["POST"])
     delivery, url = get_delivery(actor, id), reverse_url("webhooks_portal:delivery", [id], request=request)
     try:
-        with submit_once(request, actor):
+        with submit_once(request, actor, allow_edits=False):
             if delivery.endpoint.pull:
                 replay(actor, delivery.endpoint, event_ids=[delivery.event.public_id], webhook_id="same")
                 return redirect(f"{url}?done=replayed")

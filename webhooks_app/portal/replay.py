@@ -69,7 +69,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         arguments = get_replay_arguments(form.cleaned_data)
         try:
             if "confirmed" in request.POST:
-                with submit_once(request, actor):
+                with submit_once(request, actor, allow_edits=False):
                     result = replay(actor, endpoint, **arguments)
                 return _report_result(request, result.queued, result.skipped, endpoint)
             result = preview_replay(actor, endpoint, **arguments)

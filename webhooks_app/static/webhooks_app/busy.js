@@ -3,8 +3,11 @@
 addEventListener("submit", (event) => {
   const form = event.target;
   const busyLabel = form.dataset.busy;
-  if (event.defaultPrevented || !(busyLabel || form.matches(":is(.wh, .app-webhooks_app) form[method=post]"))) return;
-  if (form.ariaBusy) return event.preventDefault();
+  // A project's list action can download a file, after which the page stays open.
+  const leavesPage = form.matches(":is(.wh, .app-webhooks_app) form[method=post]:not(#changelist-form, [target])");
+  if (event.defaultPrevented || !(busyLabel || leavesPage)) return;
+  if (form.whSubmission === event) return; // The page has loaded this script twice.
+  if (form.whSubmission) return event.preventDefault();
   const button = form.querySelector("button");
   const label = button?.textContent;
   const waiting = new AbortController();
@@ -13,6 +16,7 @@ addEventListener("submit", (event) => {
   const release = () => {
     waiting.abort();
     clearTimeout(timer);
+    form.whSubmission = null;
     form.ariaBusy = null;
     if (busyLabel) button.textContent = label;
   };
@@ -22,6 +26,7 @@ addEventListener("submit", (event) => {
     showStopped(true);
   };
 
+  form.whSubmission = event; // A site's own scripts can set aria-busy too.
   form.ariaBusy = "true";
   if (busyLabel) button.textContent = busyLabel;
   showStopped(false);

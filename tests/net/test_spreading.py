@@ -1,6 +1,7 @@
 """The concurrent requests to a known HTTP/2 host are spread over 16 connections, and share the handshakes."""
 
 import itertools
+import ssl
 import threading
 from collections import Counter
 from contextlib import ExitStack, closing
@@ -11,6 +12,7 @@ from tests.support.net.http2 import speaks_http2
 from tests.support.net.relaying import relay
 from tests.support.net.sending import HOST, LONG_TIMEOUT, LOOPBACK, SHORT_TIMEOUT, request_to
 from tests.support.net.servers import OK, answers_once
+from tests.support.waiting import wait_for
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.http import spreading
 from webhooks_app.net import curl
@@ -161,7 +163,7 @@ def test_idle_connections_that_died_together_cost_one_timeout(start_sender, igno
 
 
 @pytest.mark.long
-def test_hanging_handshake_fails_only_its_own_request(start_sender):
+def test_hanging_handshake_fails_no_request(start_sender):
     sender = start_sender(is_connected=False)
     numbers = itertools.count()
 
@@ -170,8 +172,8 @@ def test_hanging_handshake_fails_only_its_own_request(start_sender):
             sender.server.stopping.wait()
 
     sender.server.context.sni_callback = hang_once
-    assert sender.send(BURST, connect_timeout=6)[""] == BURST - 1
-    assert (len(sender.server.requests), sender.server.connections) == (BURST - 1, CONNECTIONS)
+    assert sender.send(BURST, connect_timeout=6)[""] == BURST
+    assert (len(sender.server.requests), sender.server.connections) == (BURST, CONNECTIONS)
 
 
 @pytest.mark.long
@@ -195,3 +197,73 @@ def test_host_that_returns_to_http1_gets_concurrent_handshakes(start_sender):
 
     server.context.sni_callback = wait_for_the_others
     assert sender.send(BURST) == {"": BURST}
+
+
+@pytest.mark.slow
+def test_timeout_keeps_the_idle_connections_that_have_responded_since(start_sender, ignore_interruptions):
+    sender = start_sender()
+    sender.send(CONNECTIONS)
+    sender.hold(1, total_timeout=4 * SHORT_TIMEOUT)
+    sender.send(CONNECTIONS - 1)
+    while sender.loop.open:
+        sender.loop.run(0.1)
+    sender.hold(CONNECTIONS)
+    assert sender.server.connections == CONNECTIONS + 1
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not curl.USE_CLOSE_CALLBACK, reason="This pycurl does not report closed sockets.")
+def test_replaced_connections_are_ended(start_sender, ignore_interruptions):
+    sender = start_sender(is_connected=False)
+    respond = sender.server.behaviour
+    ended = threading.Event()
+
+    def report_end(connection):
+        try:
+            respond(connection)
+        finally:
+            ended.set()
+
+    sender.server.behaviour = report_end
+    sender.hold(1, total_timeout=4 * SHORT_TIMEOUT)
+    assert sender.send(1) == {"": 1}
+    while sender.loop.open:
+        sender.loop.run(0.1)
+    assert ended.wait(4 * SHORT_TIMEOUT)
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_burst_uses_the_connections_that_the_host_allows(start_sender, is_connected):
+    sender = start_sender(is_connected=is_connected)
+    numbers = itertools.count()
+    rejection = ssl.ALERT_DESCRIPTION_ACCESS_DENIED
+    sender.server.context.sni_callback = lambda *_: None if next(numbers) < 4 else rejection
+    assert sender.send(BURST) == {"": BURST}
+    assert len(sender.server.requests) == BURST
+
+
+@pytest.mark.skipif(not curl.USE_CLOSE_CALLBACK, reason="This pycurl does not report closed sockets.")
+def test_full_host_is_left_with_one_connection_and_is_spread_again_later(start_sender, monkeypatch):
+    sender = start_sender(is_connected=False)
+    monkeypatch.setattr(curl, "CA_CACHE_SECONDS", 3600)  # The loop keeps its next connections.
+    respond = sender.server.behaviour
+    open_connections = set()
+
+    def track(connection):
+        open_connections.add(id(connection))
+        try:
+            respond(connection)
+        finally:
+            open_connections.discard(id(connection))
+
+    numbers = itertools.count()
+    rejection = ssl.ALERT_DESCRIPTION_ACCESS_DENIED
+    sender.server.behaviour = track
+    sender.server.context.sni_callback = lambda *_: None if next(numbers) < 4 else rejection
+    assert sender.send(BURST) == {"": BURST}
+    wait_for(lambda: len(open_connections) == 1)
+
+    sender.server.context.sni_callback = None
+    sender.arrivals.clear()
+    sender.hold(CONNECTIONS)
+    assert len(sender.arrivals) == CONNECTIONS

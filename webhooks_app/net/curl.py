@@ -36,7 +36,7 @@ from .proxy import get_proxy, order_addresses
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
 from .silence import check_silence, get_local_port
-from .spreading import Spreader
+from .spreading import Spreader, end_spare_connections, prepare_move
 from .transfer import ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
@@ -260,7 +260,7 @@ class Loop:
         return host
 
     def _evict_idle_host(self, host: HostState) -> None:
-        if not host.connections and not host.active_requests:
+        if not host.sockets and not host.active_requests:
             self._hosts.pop(host.key, None)
 
     def _validate_url(self, url: str) -> Target:
@@ -439,18 +439,26 @@ class Loop:
             for handle, code, message in failed:
                 self._finish_transfer(self._transfers[handle], code, message)
 
-    def _finish_transfer(self, transfer: Transfer, code: int, message: str) -> None:
-        if code and transfer.is_added and transfer.failure is None and transfer.prepare_restart(code):
-            if monotonic() < transfer.deadline:
-                self._remove_handle(transfer)
-                transfer.reset_for_retry()
-                if transfer.addresses:
-                    self._send(transfer)
-                else:
-                    self._resolve_host(transfer)
-                return
+    def _restart_transfer(self, transfer: Transfer, code: int) -> bool:
+        """Start a request again after libcurl's error `code`, and return whether that was possible."""
+        is_restarted = transfer.prepare_restart(code)
+        if not (is_restarted or prepare_move(transfer)):
+            return False
+        if monotonic() >= transfer.deadline:
             transfer.was_delayed = True
             transfer.failure = Failure("connect", "connect_timeout")
+            return False
+        self._remove_handle(transfer)
+        transfer.reset_for_retry()
+        if is_restarted and not transfer.addresses:
+            self._resolve_host(transfer)
+        else:
+            self._send(transfer)
+        return True
+
+    def _finish_transfer(self, transfer: Transfer, code: int, message: str) -> None:
+        if code and transfer.is_added and transfer.failure is None and self._restart_transfer(transfer, code):
+            return
         try:
             result = transfer.result(code, message)
         except Exception:  # An internal error must not stop the loop.
@@ -460,6 +468,9 @@ class Loop:
             if transfer.target.scheme == "https":
                 self._update_protocol(transfer, code)
             self._remove_handle(transfer)
+            # Without the callback, a socket's number may belong to another one by now.
+            if USE_CLOSE_CALLBACK and transfer.host.is_multiplexed and (code or transfer.host.full_until):
+                end_spare_connections(transfer, busy_sockets=self._requested_masks)
         elif transfer.is_waiting:
             self._leave_group(transfer)
         transfer.serial += 1
@@ -477,6 +488,7 @@ class Loop:
         host = transfer.host
         origin = transfer.target.host, transfer.target.port
         if transfer.status:
+            transfer.group.responded_at = monotonic()
             # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
             host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
             self._spreader.note_protocol(origin, is_http2=host.is_multiplexed)
@@ -509,7 +521,7 @@ class Loop:
         if fd != pycurl.SOCKET_BAD:
             self._untrack_socket(fd)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
-            host.connections += 1
+            host.sockets[fd] = transfer.group, transfer.generation
             self._socket_origins[fd] = transfer, transfer.serial, host
         return fd
 
@@ -524,7 +536,7 @@ class Loop:
         origin = self._socket_origins.pop(fd, None)
         if origin is not None:
             _, _, host = origin
-            host.connections -= 1
+            del host.sockets[fd]
             self._evict_idle_host(host)
 
     def _watch_socket(self, action: int, fd: int, multi: Any, data: Any) -> None:
@@ -566,11 +578,7 @@ class Loop:
         seconds = transfer.request.total_timeout / 2
         is_silent = any(check_silence(fd, seconds) for fd in self._find_sockets(host, [transfer]))
         if is_silent and transfer.generation == transfer.group.generation:
-            # A host's connections tend to die together, and each would otherwise cost a timeout. The idle
-            # ones cannot be checked, so they are replaced too.
-            for group in host.groups.values():
-                if group is transfer.group or not host.group_sizes[group.number]:
-                    group.generation += 1
+            host.retire_silent_groups(transfer.group, since=transfer.started)
             others = [other for other in self._active_transfers if other.host is host and other.was_sent]
             for fd in self._find_sockets(host, others):
                 check_silence(fd, seconds)

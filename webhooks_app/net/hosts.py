@@ -26,20 +26,22 @@ class Group:
 
     Attributes:
         generation: A request reuses only the connections that were opened with the current value. It
-            increases when a connection falls silent, as one does if a proxy's own connection is dead.
+            increases to retire a connection, such as one that falls silent because a proxy's own is dead.
         address: The first address of the last request that could open a connection, or "" if there has been
             none. A proxy is asked to connect to it.
         opener: The request that may be opening a connection, until it has one or fails.
+        responded_at: When a request last ended with a response.
         waiters: The requests that wait for the opener, as an ordered set.
     """
 
-    __slots__ = ("address", "generation", "number", "opener", "waiters")
+    __slots__ = ("address", "generation", "number", "opener", "responded_at", "waiters")
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.generation = 0
         self.address = ""
         self.opener: Transfer | None = None
+        self.responded_at = 0.0
         self.waiters: dict[Transfer, None] = {}
 
     def format_ciphers(self) -> str:
@@ -55,11 +57,12 @@ class HostState:
     """The connections to one host and port.
 
     Attributes:
-        connections: The number of open connections.
+        sockets: The group and the generation for which each open socket was created, by its number.
         groups: The groups that have had a request, by number.
         group_sizes: The number of requests in each group.
         active_requests: The number of requests in all groups.
         body_bytes: The total size of their bodies.
+        full_until: Until then, requests join only groups with a connection, because a further one failed.
         is_multiplexed: Whether the last response used HTTP/2, so that requests can share a connection.
         needs_http1: The host rejected a request over HTTP/2 and then responded to it over HTTP/1.1, or has
             sent headers that HTTP/2 forbids.
@@ -68,25 +71,41 @@ class HostState:
     __slots__ = (
         "active_requests",
         "body_bytes",
-        "connections",
+        "full_until",
         "group_sizes",
         "groups",
         "is_multiplexed",
         "key",
         "needs_http1",
+        "sockets",
     )
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
-        self.connections = 0
+        self.sockets: dict[int, tuple[Group, int]] = {}
         self.groups: dict[int, Group] = {}
         self.group_sizes = [0] * GROUP_COUNT
         self.active_requests = 0
         self.body_bytes = 0
+        self.full_until = 0.0
         self.is_multiplexed = False
         self.needs_http1 = False
+
+    def find_connected_groups(self) -> set[int]:
+        """Return the numbers of the groups that have a connection, or are opening one."""
+        return {group.number for group, generation in self.sockets.values() if generation == group.generation}
+
+    def retire_silent_groups(self, silent: Group, *, since: float) -> None:
+        """Retire a silent connection, and the idle ones that have not responded in the meantime either.
+
+        A host's connections tend to die together, and each would otherwise cost a timeout. The idle ones
+        cannot be checked.
+        """
+        for group in self.groups.values():
+            if group is silent or (not self.group_sizes[group.number] and group.responded_at < since):
+                group.generation += 1
 
     @property
     def has_free_connection(self) -> bool:
         """Whether libcurl may be able to send another request without opening a connection."""
-        return self.connections > (0 if self.is_multiplexed else self.active_requests)
+        return len(self.sockets) > (0 if self.is_multiplexed else self.active_requests)

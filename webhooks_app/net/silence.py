@@ -1,4 +1,4 @@
-"""Ask Linux whether an open TCP connection still works.
+"""Ask Linux whether an open TCP connection still works, and end one that is no longer needed.
 
 A timeout ends only one stream of an HTTP/2 connection, and libcurl keeps using the connection.
 """
@@ -20,6 +20,12 @@ def get_local_port(fd: int) -> int:
     with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
         return int(connection.getsockname()[1])
     return 0
+
+
+def shut_down(fd: int) -> None:
+    """End a connection, and leave its descriptor to libcurl."""
+    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
+        connection.shutdown(socket.SHUT_RDWR)
 
 
 def check_silence(fd: int, seconds: float) -> bool:

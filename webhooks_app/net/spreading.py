@@ -4,14 +4,19 @@ While one request opens a group's connection, the group's other requests wait ou
 PIPEWAIT would make them wait for the handshakes of other groups too.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from math import inf
 from time import monotonic
+from typing import Final
 
 from ..core.http.spreading import choose_group, get_handshake_wait
 from .expiry import Deadlines
 from .hosts import Group, remember_host
+from .silence import shut_down
 from .transfer import Transfer
+
+# How long a host that stays busy gets no further connections after one has failed.
+MAX_FULL_SECONDS: Final = 60.0
 
 
 class Spreader:
@@ -36,7 +41,9 @@ class Spreader:
         origin = transfer.target.host, transfer.target.port
         is_spread = origin in self._http2_hosts and not transfer.uses_http1
         if is_spread:
-            avoided = () if may_wait else [group.number for group in host.groups.values() if group.opener]
+            avoided = [] if may_wait else [group.number for group in host.groups.values() if group.opener]
+            if monotonic() < host.full_until:
+                avoided += set(range(len(host.group_sizes))) - host.find_connected_groups()
             number = choose_group(host.group_sizes, avoided)
         group = transfer.group = host.groups.get(number) or host.groups.setdefault(number, Group(number))
         host.group_sizes[number] += 1
@@ -89,3 +96,37 @@ class Spreader:
     def pop_released(self, now: float) -> Iterator[Transfer]:
         """Yield the requests whose waits have ended. Each must leave its group, and join one again."""
         return (transfer for transfer in self._wait_ends.pop_due(now) if transfer.is_waiting)
+
+
+def prepare_move(transfer: Transfer) -> bool:
+    """Return whether a request that could not connect may use another group's connection, and prepare it.
+
+    The host may limit each client's connections, or a NAT gateway may have no port left.
+    """
+    if transfer.group.opener is not transfer or transfer.was_moved or transfer.is_retry:
+        return False
+    now = monotonic()
+    if now >= transfer.deadline or not transfer.host.find_connected_groups() - {transfer.group.number}:
+        return False
+    transfer.host.full_until = now + MAX_FULL_SECONDS
+    transfer.was_moved = True
+    transfer.addresses = ()
+    return True
+
+
+def end_spare_connections(finished: Transfer, *, busy_sockets: Container[int]) -> None:
+    """End the idle connections that are retired, which libcurl would keep for a minute.
+
+    A full host keeps only the idle connection that has just responded, so that other processes can connect.
+    """
+    host = finished.host
+    is_full = monotonic() < host.full_until
+    if is_full and finished.status and finished.generation == finished.group.generation:
+        for number in host.find_connected_groups() - {finished.group.number}:
+            if not host.group_sizes[number]:
+                host.groups[number].generation += 1
+    for fd, (group, generation) in host.sockets.items():
+        if generation != group.generation and fd not in busy_sockets:
+            shut_down(fd)
+    if not (is_full and host.active_requests):
+        host.full_until = 0.0  # The host may only have restarted, so its next burst is spread again.

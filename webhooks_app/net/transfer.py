@@ -118,6 +118,7 @@ class Transfer:
         "tunnel_address",
         "wait_ends_at",
         "was_delayed",
+        "was_moved",
         "was_sent",
     )
 
@@ -150,6 +151,7 @@ class Transfer:
         self.is_retry = False
         self.is_downgraded = False
         self.wait_ends_at = inf
+        self.was_moved = False
         self.addresses: tuple[str, ...] = ()
         self.tunnel_address = ""
         self.reset_for_retry()

@@ -176,7 +176,7 @@ def prepare_change(
         snapshot = take_snapshot(
             binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
         )
-        _remember(_Entry(binding, pk, replace(snapshot, is_comparable=not is_waiting)), using)
+        _remember(_Entry(binding, pk, replace(snapshot, has_waiting_change=is_waiting)), using)
 
 
 def has_open_event(binding: Binding, pk: Any, using: str) -> bool:

@@ -51,7 +51,7 @@ class Snapshot:
         with_deleted_object: For a row that fails the condition only because its loaded object was deleted,
             the snapshot with that object. Receivers were not notified of that deletion.
         awaits_object: Whether the row fails the condition while an unsaved object in `related` is hidden.
-        is_comparable: False if it includes a change that receivers have not been notified of.
+        has_waiting_change: Whether it includes a change that receivers have not been notified of.
     """
 
     is_included: bool
@@ -59,7 +59,7 @@ class Snapshot:
     stored_data: Any = None
     with_deleted_object: "Snapshot | None" = None
     awaits_object: bool = False
-    is_comparable: bool = True
+    has_waiting_change: bool = False
 
 
 EXCLUDED: Final = Snapshot(is_included=False)
@@ -245,6 +245,8 @@ def _to_json(data: Any) -> Any:
 
 def is_unchanged(binding: Binding, before: Snapshot | None, after: Snapshot) -> bool:
     """Return whether `only_if_changed` suppresses an update. It never does if the recipients change."""
+    if before and before.has_waiting_change:
+        return False
     versions = _pair_versions(before, after) if binding.only_if_changed else []
     paths = () if isinstance(binding.only_if_changed, bool) else binding.only_if_changed
     return bool(versions) and not any(has_changed(old, new, paths) for old, new in versions)
@@ -258,12 +260,14 @@ def with_previous_values(binding: Binding, draft: Draft, before: Snapshot | None
     previous: dict[str, Any] = {}
     for old, new in versions:
         previous |= find_previous_values(old, new)
+    if not previous and before and before.has_waiting_change:
+        return draft  # An empty object would say that nothing has changed.
     return replace(draft, data={**draft.data, PREVIOUS: previous})
 
 
 def _pair_versions(before: Snapshot | None, after: Snapshot) -> list[tuple[Any, Any]]:
     """Return the old and the new data, without and with attributes. Other recipients' data is not used."""
-    if before is None or not before.is_comparable or before.draft is None or after.draft is None:
+    if before is None or before.draft is None or after.draft is None:
         return []
     if _get_audience(before.draft) != _get_audience(after.draft):
         return []

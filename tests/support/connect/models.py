@@ -4,6 +4,8 @@ from decimal import Decimal
 from uuid import uuid4
 
 from django.apps.registry import Apps
+from django.contrib.contenttypes.fields import GenericForeignKey, GenericRelation
+from django.contrib.contenttypes.models import ContentType
 from django.db import models
 
 registry = Apps(["tests.support.connect"])
@@ -161,3 +163,13 @@ class Page(Base):
 
 class Section(Base):
     page = models.ForeignKey(Page, models.CASCADE, related_name="sections")
+
+
+class Comment(Base):
+    content_type = models.ForeignKey(ContentType, models.DO_NOTHING, db_constraint=False, related_name="+")
+    object_id = models.IntegerField()
+    parent = GenericForeignKey()
+
+
+class Ticket(Base):
+    comments = GenericRelation(Comment)

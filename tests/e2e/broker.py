@@ -1,6 +1,7 @@
 """Isolates each test with its own database in the shared Redis or its own queue in RabbitMQ."""
 
 import contextlib
+import os
 import secrets
 import threading
 from collections.abc import Iterator
@@ -23,9 +24,12 @@ class Broker:
 
 
 def redis_broker(url: str, **options: Any) -> Broker:
-    """Return an unused Redis database. Database 0 holds a counter that rotates through the other 15."""
+    """Return an unused Redis database. Database 0 holds counters that rotate through the other 15."""
+    # Each test process has its own share, or quick tests would reach the database of a long one.
+    process = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    numbers = range(1 + process % 15, 16, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
     with redis.Redis.from_url(url) as counter:
-        number = 1 + int(counter.incr("e2e:databases")) % 15
+        number = numbers[int(counter.incr(f"e2e:databases:{process}")) % len(numbers)]
     own = f"{url.rpartition('/')[0]}/{number}"
     with redis.Redis.from_url(own) as client:
         client.flushdb()

@@ -177,6 +177,16 @@ def test_hanging_handshake_fails_no_request(start_sender):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("has_callback", [curl.USE_CLOSE_CALLBACK, False])
+def test_burst_uses_the_open_connection_if_all_handshakes_hang(start_sender, monkeypatch, has_callback):
+    monkeypatch.setattr(curl, "USE_CLOSE_CALLBACK", has_callback)
+    sender = start_sender()
+    sender.server.context.sni_callback = lambda *_: sender.server.stopping.wait() and None
+    assert sender.send(BURST, connect_timeout=2) == {"": BURST}
+    assert list(sender.arrivals.values()) == [BURST]
+
+
+@pytest.mark.long
 def test_wait_for_a_handshake_is_not_a_dns_timeout(start_sender):
     sender = start_sender(is_connected=False, dns_timeout=2 * SHORT_TIMEOUT)
     sender.server.context.sni_callback = lambda *_: sender.server.stopping.wait(3 * SHORT_TIMEOUT) or None

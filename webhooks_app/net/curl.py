@@ -287,7 +287,8 @@ class Loop:
     def _resolve_host(self, transfer: Transfer) -> None:
         """Start the DNS lookup. The request is sent once the addresses are validated."""
         serial = transfer.serial
-        self._deadlines.add(transfer, monotonic() + self._options.dns_timeout)
+        transfer.lookup_ends_at = monotonic() + self._options.dns_timeout
+        self._deadlines.add(transfer, transfer.lookup_ends_at)
 
         def on_resolved(lookup: Future[LookupResult]) -> None:
             self.call(partial(self._handle_dns_result, transfer, serial, lookup))
@@ -521,6 +522,8 @@ class Loop:
         if fd != pycurl.SOCKET_BAD:
             self._untrack_socket(fd)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
+            if transfer.group.opener is transfer:
+                transfer.group.working_generation = None
             host.sockets[fd] = transfer.group, transfer.generation
             self._socket_origins[fd] = transfer, transfer.serial, host
         return fd
@@ -563,6 +566,8 @@ class Loop:
     def _expire_transfers(self, now: float) -> None:
         for transfer in self._deadlines.pop_due(now):
             if not transfer.is_added and not transfer.is_waiting:
+                if now < min(transfer.lookup_ends_at, transfer.deadline):
+                    continue  # This deadline was for an earlier lookup.
                 transfer.failure = Failure("dns", "dns_timeout")
             elif now < transfer.deadline:
                 continue  # This deadline was for a DNS lookup that has completed.

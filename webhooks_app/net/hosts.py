@@ -32,9 +32,11 @@ class Group:
         opener: The request that may be opening a connection, until it has one or fails.
         responded_at: When a request last ended with a response.
         waiters: The requests that wait for the opener, as an ordered set.
+        working_generation: The generation of the last request sent, or None if an opener has had to connect
+            since then.
     """
 
-    __slots__ = ("address", "generation", "number", "opener", "responded_at", "waiters")
+    __slots__ = ("address", "generation", "number", "opener", "responded_at", "waiters", "working_generation")
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -43,6 +45,7 @@ class Group:
         self.opener: Transfer | None = None
         self.responded_at = 0.0
         self.waiters: dict[Transfer, None] = {}
+        self.working_generation: int | None = None
 
     def format_ciphers(self) -> str:
         """Return a cipher list that is unique to this group and generation.
@@ -94,6 +97,11 @@ class HostState:
     def find_connected_groups(self) -> set[int]:
         """Return the numbers of the groups that have a connection, or are opening one."""
         return {group.number for group, generation in self.sockets.values() if generation == group.generation}
+
+    def find_working_groups(self) -> set[int]:
+        """Return the numbers of the groups whose connection has carried a request."""
+        groups = (self.groups[number] for number in self.find_connected_groups())
+        return {group.number for group in groups if group.working_generation == group.generation}
 
     def retire_silent_groups(self, silent: Group, *, since: float) -> None:
         """Retire a silent connection, and the idle ones that have not responded in the meantime either.

@@ -9,7 +9,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from ..core.http.spreading import choose_group, get_handshake_wait
+from ..core.http.spreading import GROUP_COUNT, choose_group, get_handshake_wait
 from .expiry import Deadlines
 from .hosts import Group, remember_host
 from .silence import shut_down
@@ -41,10 +41,7 @@ class Spreader:
         origin = transfer.target.host, transfer.target.port
         is_spread = origin in self._http2_hosts and not transfer.uses_http1
         if is_spread:
-            avoided = [] if may_wait else [group.number for group in host.groups.values() if group.opener]
-            if monotonic() < host.full_until:
-                avoided += set(range(len(host.group_sizes))) - host.find_connected_groups()
-            number = choose_group(host.group_sizes, avoided)
+            number = choose_group(host.group_sizes, _find_avoided_groups(transfer, may_wait=may_wait))
         group = transfer.group = host.groups.get(number) or host.groups.setdefault(number, Group(number))
         host.group_sizes[number] += 1
         host.active_requests += 1
@@ -67,6 +64,7 @@ class Spreader:
 
     def note_connection(self, transfer: Transfer) -> None:
         """Release the requests that wait for this one, which has a connection."""
+        transfer.group.working_generation = transfer.generation
         if transfer.group.opener is transfer:
             for waiter in transfer.group.waiters:
                 waiter.addresses = ()  # With a proxy, another first address would need another tunnel.
@@ -96,6 +94,17 @@ class Spreader:
     def pop_released(self, now: float) -> Iterator[Transfer]:
         """Yield the requests whose waits have ended. Each must leave its group, and join one again."""
         return (transfer for transfer in self._wait_ends.pop_due(now) if transfer.is_waiting)
+
+
+def _find_avoided_groups(transfer: Transfer, *, may_wait: bool) -> set[int]:
+    host = transfer.host
+    # A request that has already lost time to a handshake does not risk another.
+    if (transfer.was_moved or not may_wait) and (working := host.find_working_groups()):
+        return set(range(GROUP_COUNT)) - working
+    avoided = set() if may_wait else {group.number for group in host.groups.values() if group.opener}
+    if monotonic() < host.full_until:
+        avoided |= set(range(GROUP_COUNT)) - host.find_connected_groups()
+    return avoided
 
 
 def prepare_move(transfer: Transfer) -> bool:

@@ -105,6 +105,7 @@ class Transfer:
         "is_retry",
         "is_truncated",
         "is_waiting",
+        "lookup_ends_at",
         "max_body_bytes",
         "needs_connection",
         "on_headers",
@@ -151,7 +152,8 @@ class Transfer:
         self.is_retry = False
         self.is_downgraded = False
         self.wait_ends_at = inf
-        self.was_moved = False
+        self.lookup_ends_at = 0.0
+        self.was_moved = False  # To another group, after its own could not connect.
         self.addresses: tuple[str, ...] = ()
         self.tunnel_address = ""
         self.reset_for_retry()

@@ -74,6 +74,7 @@ class Consumers:
         page = self.customer.get(f"/portal/{self.endpoint.public_id}/consumer/").text
         sample = html.unescape(re.search(r"(?s)<pre[^>]*>(.*?)</pre>", page)[1])
         variables = {"PULL_TOKEN": self.token, "WEBHOOK_SECRET": self.secret or "", "no_proxy": "*"}
+        variables["PYTHONUNBUFFERED"] = ""  # Otherwise, two consumers can mix the words of their lines.
         with self.output.open("a") as output, self.output.with_suffix(".log").open("a") as log:
             command = [sys.executable, "-X", "utf8", "-c", prelude + sample]
             process = subprocess.Popen(command, env=os.environ | variables, stdout=output, stderr=log)

@@ -1,80 +1,25 @@
-"""Reference pages for customers: the event catalog and the security guide."""
+"""The Security page, and the list of source IP addresses."""
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from django.db.models import F
-from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse
-from django.shortcuts import redirect
+from django.http import HttpRequest, HttpResponse, JsonResponse
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.visible import get_endpoint, get_offered_types, visible_endpoints
-from ..actions.deliveries.attempt import send_test
+from ..actions.access.visible import visible_endpoints
 from ..core.formats.chat import CHAT_FORMATS
-from ..core.matching.subscriptions import find_uncovered_patterns
 from ..core.retries.policies import DAY
-from ..core.text.trimming import trim
 from ..destinations.kinds import HTTPS
 from ..models import Endpoint
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
-from ..pages.endpoint_form.events import MIN_TYPES_FOR_SEARCH
-from ..pages.event_catalog import group_event_types, search_event_types
 from ..pages.response_rules import list_response_rules
 from ..pages.verification import build_samples
-from ..routing import reverse_url
 from ..tenancy import load_retention
 from .page import customer_view, portal_view, render
 
 MAX_ENDPOINTS_LISTED: Final = 50
-
-
-@customer_view
-def events(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """List the event types with their fields, an example and the subscribed endpoints."""
-    term = trim(request.GET.get("q", "")).lower()
-    selected_type = request.GET.get("type", "")
-    types = get_offered_types(actor)
-    matches = search_event_types(types, term, selected_type)
-    names = [event_type.name for event_type in types]
-    newest = visible_endpoints(actor).only(*texts.ENDPOINT_NAME_FIELDS, "events").order_by("-pk")
-    rows = list(newest[:MAX_ENDPOINTS_LISTED])
-    mark_namesakes(rows)
-    # Each tuple holds an endpoint's ID, its label and the names of the event types that it subscribes to.
-    endpoints = [
-        (
-            row.public_id,
-            texts.get_endpoint_names(row).label,
-            set(names).difference(find_uncovered_patterns(row.events, names)),
-        )
-        for row in rows
-    ]
-    groups: list[Mapping[str, Any]] = list(group_event_types(matches))
-    for each in (each for group in groups for each in group["types"]):
-        each["webhooks"] = [
-            name for _, name, subscriptions in endpoints if each["type"].name in subscriptions
-        ]
-    return render(
-        request,
-        "events",
-        groups=groups,
-        term=term,
-        selected=selected_type,
-        has_search=len(types) >= MIN_TYPES_FOR_SEARCH,
-        webhooks=endpoints,
-        has_broker=any(row.kind != HTTPS and not row.pull for row in rows),
-    )
-
-
-@customer_view
-def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Send an event type's example to an endpoint and redirect to the result."""
-    if request.method != "POST":
-        return HttpResponseNotAllowed(["POST"])
-    endpoint = get_endpoint(actor, request.POST.get("webhook", ""))
-    attempt = send_test(actor, endpoint, event_type=request.POST.get("event_type", ""))
-    return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
 
 
 @customer_view

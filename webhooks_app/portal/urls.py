@@ -1,7 +1,7 @@
 """The portal's URLconf. Use `path("webhooks/portal/", include("webhooks_app.portal.urls"))`."""
 
 from ..routing import route
-from . import consumer, deliveries, guide, links, onboarding, recovery, replay, webhooks
+from . import consumer, deliveries, event_types, guide, links, onboarding, recovery, replay, webhooks
 
 __all__ = ["app_name", "urlpatterns"]
 
@@ -13,8 +13,8 @@ urlpatterns = [
     route("export/<slug:table>.<slug:file_format>", deliveries.export, name="export"),
     route("deliveries/<str:id>/", deliveries.detail, name="delivery"),
     route("deliveries/<str:id>/resend/", deliveries.resend_delivery, name="resend"),
-    route("events/", guide.events, name="events"),
-    route("events/example/", guide.send_example, name="example"),
+    route("events/", event_types.events, name="events"),
+    route("events/example/", event_types.send_example, name="example"),
     route("security/", guide.security, name="security"),
     route("addresses.json", guide.addresses, name="addresses"),
     route("enter/<str:token>/", links.use_link, name="enter"),

@@ -8,7 +8,7 @@ import nox
 VERSIONS = [("3.11", "5.2"), ("3.12", "6.0"), ("3.13", "6.1"), ("3.14", "6.1"), ("3.15", "6.1")]
 # These tests check the repository or separate processes, so the release check covers them.
 MARKERS = "not browser and not chaos and not e2e and not wheel and not hosts"
-PYTEST_ARGUMENTS = ["-q", "-n", "2", "-m", MARKERS, "--ignore", "tests/structure"]
+PYTEST_ARGUMENTS = ["-q", "-n", "2", "-m", MARKERS, "--ignore=tests/structure", "--ignore=tests/customers"]
 
 nox.options.download_python = "never"
 

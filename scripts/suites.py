@@ -247,6 +247,7 @@ class Suite:
         paths: Glob patterns of files and folders, or test IDs. The default is all tests.
         servers: The Debian packages of the servers to install.
         needs_languages: Whether its tests run the manual's samples in other programming languages.
+        may_skip: Whether it has optional tests. If not, every skipped test counts as a required one.
     """
 
     name: str
@@ -254,6 +255,7 @@ class Suite:
     paths: Sequence[str] = ()
     servers: Sequence[str] = EVERYDAY_SERVERS
     needs_languages: bool = False
+    may_skip: bool = True
     processes: Sequence[str] = PARALLEL
     variables: Mapping[str, str] = field(default_factory=dict)
 
@@ -291,6 +293,15 @@ BROWSER = Suite("browser", "browser", ("tests/browser",), servers=("postgresql",
 CHAOS = Suite(
     "chaos", "chaos", servers=(*EVERYDAY_SERVERS, "rabbitmq-server", "nats-server"), processes=TWO_PROCESSES
 )
+# Its tests install the frameworks and generators that they use.
+CUSTOMERS = Suite(
+    "customers",
+    f"rest and {ORDINARY}",
+    ("tests/customers",),
+    needs_languages=True,
+    may_skip=False,
+    processes=TWO_PROCESSES,
+)
 SQLITE_GUARDS = replace(FAST, name="sqlite-guards", paths=PIPELINE_PATHS)
 # What CI runs after `make test`.
 CI = (
@@ -312,6 +323,7 @@ DISJOINT_PARTS = (
         )
         for name, folders in FOLDERS.items()
     ),
+    CUSTOMERS,
     BROWSER,
     CHAOS,
 )

@@ -121,6 +121,17 @@ def find_missing_guards(runs: Sequence[Run]) -> list[str]:
     ]
 
 
+def find_forbidden_skips(runs: Sequence[Run]) -> list[str]:
+    """Return a reason for each skipped test of a part that has no optional tests."""
+    strict_parts = {name for name, suite in suites.PARTS.items() if not suite.may_skip}
+    return [
+        f"{REQUIRED}{result.test}"
+        for run in runs
+        for result in run.results
+        if run.title in strict_parts and result.outcome == "skipped"
+    ]
+
+
 def is_ci() -> bool:
     """Return whether this is a run of continuous integration."""
     return os.environ.get("CI", "").lower() in {"true", "1"}
@@ -157,6 +168,7 @@ def main(arguments: Sequence[str]) -> int:
     elif len(arguments) > 1:
         # The arguments can select tests from only some of the suites.
         runs = [run for run in runs if run.exit_code != NO_TESTS] or runs
+    reasons += find_forbidden_skips(runs)
     reasons += [
         result.reason for run in runs for result in run.results if result.reason.startswith("not run")
     ]

@@ -54,6 +54,7 @@ jobs:
           - projects
           - upgrades
           - network
+          - customers
           - browser
           - chaos
           - sqlite
@@ -89,6 +90,17 @@ jobs:
           apt-get install --yes --no-install-recommends postgresql-common
           /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
           apt-get install --yes --no-install-recommends postgresql-14 postgresql-18
+      - name: Install Go, which is too old in Debian
+        if: matrix.part == 'customers'
+        uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - name: Install .NET, which Debian does not have
+        if: matrix.part == 'customers'
+        uses: actions/setup-dotnet@v5
+        with:
+          dotnet-version: 10.0.x
       - run: make release-check PARTS=${{ matrix.part }}
 
   matrix:

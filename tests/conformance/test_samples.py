@@ -20,7 +20,7 @@ TEMPLATES = Path(__file__).parents[2] / "webhooks_app" / "templates" / "webhooks
 
 
 def test_public_key_samples_are_those_of_the_portal():
-    """`tests/portal/test_verification_samples.py` runs these templates."""
+    """`tests/customers/test_verification_samples.py` runs these templates."""
     section = (HOWTO / "receive.md").read_text("utf-8").partition("## With a public key")[2]
     assert re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0] == (TEMPLATES / "v1a.py.txt").read_text(
         "utf-8"

@@ -14,6 +14,7 @@ OTHER_FOLDERS = {
     "combinations",
     "compat",
     "conformance",
+    "customers",
     "e2e",
     "ecosystem",
     "history",

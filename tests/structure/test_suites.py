@@ -36,10 +36,10 @@ def test_each_test_belongs_to_exactly_one_part():
 
 
 def test_each_folder_of_tests_belongs_to_one_part():
-    """This is the quick counterpart of the previous test. Two folders mark all their tests."""
+    """This is the quick counterpart of the previous test. Three folders mark all their tests."""
     folders = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/**/test_*.py")}
     assigned = [folder for names in suites.FOLDERS.values() for folder in names]
-    assert sorted([*assigned, "browser", "chaos"]) == sorted(folders)
+    assert sorted([*assigned, "customers", "browser", "chaos"]) == sorted(folders)
 
 
 def test_every_selected_path_exists():
@@ -74,6 +74,16 @@ def test_ci_fails_if_a_guard_does_not_run(outcome, exit_code, monkeypatch):
     monkeypatch.delenv("ALLOW_MISSING", raising=False)
     monkeypatch.setattr(runner, "run_with_servers", lambda *_: ([Run("guards", 0, 1, results)], []))
     assert runner.main(["--ci"]) == exit_code
+
+
+@pytest.mark.parametrize("reason", ["not run, optional: samples in Go", "no generator"])
+@pytest.mark.parametrize(("part", "exit_code"), [("customers", 1), ("interfaces", 0)])
+def test_customers_part_cannot_skip_a_test(part, exit_code, reason, monkeypatch):
+    run = Run(part, 0, 1, [Result(1, "passed", "first"), Result(1, "skipped", "second", reason)])
+    monkeypatch.setenv("CI", "true")
+    monkeypatch.delenv("ALLOW_MISSING", raising=False)
+    monkeypatch.setattr(runner, "run_with_servers", lambda *_: ([run], []))
+    assert runner.main([f"--part={part}"]) == exit_code
 
 
 @pytest.mark.parametrize(("codes", "expected"), [([0, 5], 0), ([5, 5], 5), ([5, 1], 1)])

@@ -30,8 +30,8 @@ REST_PATHS = (
     "tests/compat/test_upgrade.py",
     "tests/migrations/",
     # Other languages and separate processes.
+    "tests/customers/",
     "tests/e2e/",
-    "tests/portal/test_verification_samples.py",
     "tests/structure/test_image.py",
 )
 

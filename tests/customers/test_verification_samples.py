@@ -17,13 +17,12 @@ from django.db import transaction
 from requests.structures import CaseInsensitiveDict
 from standardwebhooks import WebhookVerificationError
 
+from tests.portal.editing import Editor, configure, create, portal, receiver, sent_headers
 from tests.support.net.receiver import Receiver
 from webhooks_app import emit
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.models import Endpoint
 from webhooks_app.worker import inline
-
-from .editing import Editor, configure, create, portal, receiver, sent_headers
 
 __all__ = ["portal", "receiver"]
 

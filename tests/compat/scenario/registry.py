@@ -14,6 +14,7 @@ from . import (
     steps_0_9,
     steps_0_10,
     steps_0_11,
+    steps_0_12,
 )
 
 MODULES = {
@@ -28,6 +29,7 @@ MODULES = {
     (0, 9, 0): steps_0_9,
     (0, 10, 0): steps_0_10,
     (0, 11, 0): steps_0_11,
+    (0, 12, 0): steps_0_12,
 }
 
 

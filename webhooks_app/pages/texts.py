@@ -2,6 +2,7 @@
 
 import json
 import re
+from base64 import b64encode
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from itertools import accumulate
@@ -17,7 +18,7 @@ from django.utils.translation import get_language_bidi, gettext, pgettext
 from ..core.counts import get_count_suffix, is_uncounted
 from ..core.json.numbers import ExactEncoder, loads_exact
 from ..core.text.readable import make_block_readable, make_readable
-from ..core.text.texts import Text
+from ..core.text.texts import Text, TimeText
 from ..models import Endpoint
 from ..tenancy import load_tenant_names
 
@@ -35,14 +36,17 @@ def translated(text: str) -> str:
     """
     if not text or not isinstance(text, Text) or text.parts.get("possessive", "Your") != "Your":
         return text
-    parts = {
-        name: (translated(part) if isinstance(part, Text) else isolate_bidi(part))
-        if isinstance(part, str)
-        else format_number(part)
-        for name, part in text.parts.items()
-    }
+    parts = {name: _translate_part(part) for name, part in text.parts.items()}
     template = gettext(text.form or str(text))
     return template.format(**parts) if parts else template
+
+
+def _translate_part(part: object) -> str:
+    if isinstance(part, Text):
+        return translated(part)
+    if isinstance(part, TimeText):
+        return format_date(part.at, "j M Y H:i T")
+    return isolate_bidi(part) if isinstance(part, str) else format_number(part)
 
 
 def join_sentences(sentences: Iterable[str]) -> SafeString:
@@ -79,14 +83,17 @@ MAX_BLOCK_LENGTH, MAX_ERROR_LENGTH, MAX_JSON_DEPTH = 20_000, 160, 20
 
 def render_text(text: str | bytes | memoryview | None) -> SafeString | str:
     """Render text or bytes as an escaped <pre> block, truncating long content."""
-    if not text:
-        return EMPTY_VALUE
+    return _render_block(text, "") if text else EMPTY_VALUE
+
+
+def _render_block(text: str | bytes | memoryview, attributes: str) -> SafeString:
     if not isinstance(text, str):
         text = bytes(text).decode("utf-8", "replace")
     suffix = " …" if len(text) > MAX_BLOCK_LENGTH else ""
     # tabindex lets keyboard users scroll a long block.
     return format_html(
-        '<pre class="wh-text" tabindex="0">{}{}</pre>',
+        '<pre class="wh-text" tabindex="0"{}>{}{}</pre>',
+        attributes,
         make_block_readable(text[:MAX_BLOCK_LENGTH]),
         suffix,
     )
@@ -94,12 +101,26 @@ def render_text(text: str | bytes | memoryview | None) -> SafeString | str:
 
 def render_body(text: bytes | memoryview | None) -> SafeString | str:
     """Render a body as an escaped block. JSON is indented unless its size or depth would make that slow."""
-    if text and (len(text) > MAX_BLOCK_LENGTH or _measure_depth(bytes(text)) > MAX_JSON_DEPTH):
-        return render_text(text)
+    return render_text(_indent_body(bytes(text or b"")))
+
+
+def render_request_body(body: bytes) -> SafeString | str:
+    """Render a body like `render_body()`, with the bytes that were signed for the block's Copy button.
+
+    They are encoded, because an HTML parser changes line breaks and NUL characters.
+    """
+    if not body:
+        return EMPTY_VALUE
+    return _render_block(_indent_body(body), format_html(' data-exact="{}"', b64encode(body).decode()))
+
+
+def _indent_body(body: bytes) -> str | bytes:
+    if len(body) > MAX_BLOCK_LENGTH or _measure_depth(body) > MAX_JSON_DEPTH:
+        return body
     try:
-        return render_json(loads_exact(bytes(text or b"")))
+        return _format_json(loads_exact(body))
     except (ValueError, RecursionError):
-        return render_text(text)
+        return body
 
 
 def _measure_depth(text: bytes) -> int:
@@ -128,7 +149,11 @@ def extract_error_message(body: bytes | memoryview | None) -> str:
 
 def render_json(value: Any) -> SafeString | str:
     """Return a JSON value as an escaped, indented block."""
-    return render_text(json.dumps(value, indent=2, ensure_ascii=False, cls=ExactEncoder))
+    return render_text(_format_json(value))
+
+
+def _format_json(value: Any) -> str:
+    return json.dumps(value, indent=2, ensure_ascii=False, cls=ExactEncoder)
 
 
 def format_timestamp(at: datetime | None, *, seconds: bool = False) -> str:

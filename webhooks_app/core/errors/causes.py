@@ -49,6 +49,8 @@ class Cause:
     fixed_by: FixedBy = FixedBy.RECEIVER
     # The target of a redirect. It comes from the response, so show it only to users who may read responses.
     redirect_url: str = field(default="", repr=False, compare=False)
+    # Whether `fix` is about verifying the request's signature. See `signatures`.
+    concerns_signature: bool = field(default=False, repr=False, compare=False)
 
 
 _SENDER_FIX: Final = translatable("We need to fix this. No change to the receiver is required.")

@@ -5,6 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from .base import SignatureScheme, SigningKey, UnsignedRequest
 
+SIGNATURE_HEADER = "Django-Webhook-Signature-v1"
+
 
 class DjangoWebhook(SignatureScheme):
     """Signs the timestamp and the body. Without a secret, the signature header is empty."""
@@ -17,5 +19,5 @@ class DjangoWebhook(SignatureScheme):
         content = b"%d:%b" % (request.timestamp, request.body)
         signatures = (hmac.digest(key.secret.encode(), content, "sha256").hex() for key in reversed(keys))
         yield "Django-Webhook-Request-Timestamp", str(request.timestamp)
-        yield "Django-Webhook-Signature-v1", ",".join(signatures)
+        yield SIGNATURE_HEADER, ",".join(signatures)
         yield "Django-Webhook-UUID", str(request.endpoint.uuid)

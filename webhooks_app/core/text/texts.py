@@ -1,6 +1,7 @@
 """Messages that keep their template and parameters, so that a page can translate them later."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 
 
 class Text(str):
@@ -29,6 +30,25 @@ class Text(str):
         return message
 
 
+class TimeText(str):
+    """A time in English, as a parameter of a message. A page formats `at` in its own language instead."""
+
+    at: datetime
+
+
 def translatable(form: str, **parts: object) -> Text:
     """Mark a message for translation and format it in English, as in `translatable("{n} left", n=5)`."""
     return Text(form).with_params(**parts) if parts else Text(form)
+
+
+def describe_time(at: datetime) -> TimeText:
+    """Return a time such as "4 Jan 2027 15:30 UTC"."""
+    text = TimeText(f"{at.day} {at:%b %Y %H:%M %Z}")
+    text.at = at
+    return text
+
+
+def join_texts(sentences: Sequence[Text]) -> Text:
+    """Join sentences with spaces, so that a page can still translate each one."""
+    parts = {f"sentence_{index}": sentence for index, sentence in enumerate(sentences)}
+    return Text(" ".join(f"{{{name}}}" for name in parts)).with_params(**parts)

@@ -61,12 +61,24 @@ def format_event(action: str, tenant: str | None, data: Mapping[str, object]) ->
     return f"{action} for {tenant} {json.loads(json.dumps(data, sort_keys=True))}"
 
 
+def find_record(version: str, package: str) -> Path | None:
+    """Return the file with a release's results. A release has its own only if they differ from the last."""
+    paths = [DATA / earlier / f"{package}.json" for earlier in VERSIONS[: VERSIONS.index(version) + 1]]
+    return next((path for path in reversed(paths) if path.exists()), None)
+
+
 def write_record(version: str, package: str, results: Results) -> None:
+    """Record the releases from the oldest to the newest, because a record can stand for later ones."""
     scenarios = {}
     for (scenario, variant, step), result in results.items():
         scenarios.setdefault(scenario, {}).setdefault(variant, {})[step] = result
-    (DATA / version).mkdir(parents=True, exist_ok=True)
-    (DATA / version / f"{package}.json").write_text(json.dumps(scenarios, indent=1) + "\n")
+    text = json.dumps(scenarios, indent=1) + "\n"
+    path = DATA / version / f"{package}.json"
+    path.unlink(missing_ok=True)
+    previous = find_record(version, package)
+    if previous is None or previous.read_text() != text:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
 
 
 def read_records(package: str) -> dict[str, Results]:
@@ -74,7 +86,7 @@ def read_records(package: str) -> dict[str, Results]:
     return {
         version: {
             Operation(scenario, variant, step): result
-            for scenario, variants in json.loads((DATA / version / f"{package}.json").read_text()).items()
+            for scenario, variants in json.loads(find_record(version, package).read_text()).items()
             for variant, steps in variants.items()
             for step, result in steps.items()
         }

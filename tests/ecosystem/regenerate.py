@@ -19,12 +19,13 @@ from .packages import PACKAGES
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.ecosystem.regenerate", description=__doc__)
     parser.add_argument("packages", nargs="*", help=f"the default is all of {', '.join(PACKAGES)}")
+    parser.add_argument("--newest", action="store_true", help="record only the newest release")
     arguments = parser.parse_args()
     if unknown := set(arguments.packages) - PACKAGES.keys():
         parser.error(f"unknown package {min(unknown)!r}")
     python = install_packages()
     with Postgres(durable=False) as server:
-        for version in VERSIONS:
+        for version in VERSIONS[-1:] if arguments.newest else VERSIONS:
             with tempfile.TemporaryDirectory() as directory:
                 extract_release(version, Path(directory))
                 for package in arguments.packages or PACKAGES:

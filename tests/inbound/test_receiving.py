@@ -4,12 +4,14 @@ import json
 import threading
 import time
 from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 import standardwebhooks
 from django.contrib.auth.models import Group
+from django.db import IntegrityError, transaction
 from django.http import HttpRequest, HttpResponse
 from django.test import RequestFactory
 from rest_framework.response import Response
@@ -157,3 +159,51 @@ def test_invalid_arguments_fail_at_startup() -> None:
         webhook(SECRET, schemes=["rfc9421-es256"])
     with pytest.raises(SecretError):
         webhook("whsec_x")
+
+
+def build_catching_view(*, writes_first=True, block=nullcontext, status=204):
+    @webhook(SECRET, source="shop")
+    def view(request):
+        if writes_first:
+            Group.objects.create(name="acme")
+        with suppress(IntegrityError), block():
+            Group.objects.create(name="taken")
+        return HttpResponse(status=status)
+
+    Group.objects.create(name="taken")
+    return view
+
+
+@pytest.mark.django_db
+def test_view_cannot_confirm_an_event_whose_rows_are_rolled_back():
+    with pytest.raises(transaction.TransactionManagementError, match=r"caught .* own transaction") as raised:
+        build_catching_view()(signed_request())
+    assert isinstance(raised.value.__cause__, IntegrityError)
+    assert not ReceivedEvent.objects.exists()
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "names"),
+    [
+        ({"block": transaction.atomic}, 204, {"acme", "taken"}),
+        ({"writes_first": False}, 204, {"taken"}),
+        ({"status": 409}, 409, {"taken"}),
+    ],
+    ids=["own block", "nothing to lose", "rejected"],
+)
+@pytest.mark.django_db
+def test_view_can_catch_a_database_error_if_no_confirmed_row_is_lost(options, status, names):
+    assert build_catching_view(**options)(signed_request()).status_code == status
+    assert set(Group.objects.values_list("name", flat=True)) == names
+
+
+@pytest.mark.django_db
+def test_view_can_roll_back_on_purpose():
+    @webhook(SECRET)
+    def dry_run(request):
+        Group.objects.create(name="acme")
+        transaction.set_rollback(True)
+        return HttpResponse(status=204)
+
+    assert dry_run(signed_request()).status_code == 204
+    assert not Group.objects.exists()

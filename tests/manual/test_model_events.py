@@ -6,7 +6,7 @@ import sys
 from contextlib import nullcontext
 
 import pytest
-from django.contrib.auth.models import User, update_last_login
+from django.contrib.auth.models import Group, User, update_last_login
 from django.core import serializers
 from django.db import transaction
 from django.db.models import Count
@@ -133,6 +133,14 @@ def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, de
     request.addfinalizer(lambda: post_save.disconnect(example.emit_raw_save, shop.Order))
     assert save_raw("open") == [("order.created", "open")]
     assert save_raw("paid") == [("order.updated", "open"), ("order.updated", "paid")]
+
+
+def test_receiver_with_its_own_block_keeps_the_row(connected, run_example, shop, customer, deliver, request):
+    example = run_example("reference/model-events.md", "def create_customer_group")
+    request.addfinalizer(lambda: post_save.disconnect(example.create_customer_group, shop.Order))
+    for _ in range(2):
+        shop.Order.objects.create(customer=customer)
+    assert (shop.Order.objects.count(), len(deliver()), Group.objects.count()) == (2, 2, 1)
 
 
 @pytest.mark.parametrize(("block", "expected"), [(transaction.atomic, [1, 2, 2]), (defer_model_events, [2])])

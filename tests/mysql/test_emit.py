@@ -10,6 +10,8 @@ from io import StringIO
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, OperationalError, connections
+from django.db.models.signals import post_save
+from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 from hypothesis import given, settings
 
@@ -293,3 +295,51 @@ def test_copied_sequences_continue(monkeypatch):
 def test_every_function_stores_the_plain_values(arguments):
     rows, expected = read_stored_rows(SHOP, arguments)
     assert rows == dict.fromkeys(rows, expected)
+
+
+@pytest.fixture
+def lock_in_receiver():
+    """After a save, a receiver runs the order's `lock` function, and catches its error."""
+
+    def lock(instance, **_):
+        with suppress(DatabaseError):
+            getattr(instance, "lock", int)()
+
+    connect_model(Order, events={"updated": "order.updated"}, serializer=lambda order: order.name)
+    post_save.connect(lock, Order)
+    yield
+    post_save.disconnect(lock, Order)
+
+
+def test_save_raises_if_a_receiver_catches_a_deadlock(lock_in_receiver):
+    together = threading.Barrier(2)
+
+    def save_and_lock(order, other):
+        def lock():
+            together.wait(TIMEOUT_SECONDS)
+            orders.select_for_update().get(pk=other.pk)
+
+        order.name = "new"
+        order.lock = lock
+        try:
+            order.save()
+        except TransactionManagementError:
+            return "old"
+        return "new"
+
+    first = orders.create(name="old")
+    second = orders.create(name="old")
+    names = in_threads(partial(save_and_lock, first, second), partial(save_and_lock, second, first))
+    assert sorted(names) == ["new", "old"]
+    assert list(orders.order_by("pk").values_list("name", flat=True)) == list(names)
+
+
+def test_receiver_can_catch_a_lock_timeout_that_fails_only_its_statement(lock_in_receiver):
+    order = orders.create(name="old")
+    locked = orders.create(name="locked")
+    order.name = "new"
+    order.lock = lambda: orders.select_for_update(nowait=True).get(pk=locked.pk)
+    with other_transaction() as call:
+        call(orders.select_for_update().get, pk=locked.pk)
+        order.save()
+    assert orders.get(pk=order.pk).name == "new"

@@ -9,17 +9,19 @@ from collections.abc import Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.models import Model
 
+from ..db.broken_transactions import require_intact_transaction
 from .bindings import CREATED, UPDATED, Binding, rank_bindings
 from .history import (
     TransactionHistory,
     defers_every_transaction,
     finally_unless_rolled_back,
+    is_abandoned,
     is_in_transaction,
     simulate_transaction,
 )
@@ -27,6 +29,12 @@ from .instances import lock_row
 from .recording import Change, has_open_event, prepare_change, record_change
 from .relations import get_concrete_model
 from .schemas import activate_tenant, get_active_tenant, get_schema
+
+_BROKEN_BY_RECEIVER: Final = (
+    "A signal receiver caught a database error, or broke the transaction in another way, so the write was "
+    "rolled back. connect_model() runs a save in one transaction with its receivers and its event. To keep "
+    "the row, give the receiver's query its own transaction.atomic() block, and catch the error outside it."
+)
 
 
 class _Row(NamedTuple):
@@ -105,12 +113,21 @@ def is_deferring(using: str) -> bool:
 
 
 def ensure_transaction(using: str) -> AbstractContextManager[Any]:
-    """Return a context manager inside which there is a transaction. It creates no savepoint."""
-    if is_in_transaction(using):
-        return nullcontext()
-    if connections[using].in_atomic_block:
-        return _simulate_atomic_block(using)
-    return transaction.atomic(using=using)
+    """Return a context manager inside which there is a transaction. It creates no savepoint.
+
+    The project does not know of a transaction that is opened here, so a rollback always raises an exception.
+    """
+    return nullcontext() if is_in_transaction(using) else _open_transaction(using)
+
+
+@contextmanager
+def _open_transaction(using: str) -> Iterator[None]:
+    is_test_case = connections[using].in_atomic_block
+    with (
+        _simulate_atomic_block(using) if is_test_case else transaction.atomic(using=using),
+        require_intact_transaction(using, _BROKEN_BY_RECEIVER),
+    ):
+        yield
 
 
 @contextmanager
@@ -177,7 +194,7 @@ def record_deferred(deferral: Deferral, using: str) -> None:
 
 
 def _record_rows(tenants: dict[_Row, Any], using: str, *, keeps_amendments: bool) -> None:
-    if not tenants or transaction.get_rollback(using):
+    if not tenants or transaction.get_rollback(using) or is_abandoned(using):
         return
     locked = _lock_in_fixed_order(tenants, using)
     for row, tenant in tenants.items():

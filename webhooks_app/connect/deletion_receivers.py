@@ -13,6 +13,7 @@ from .affected import find_affected, lock_and_read, prepare_changes, record_chan
 from .announcements import Announcement
 from .bindings import DELETED, Binding, get_bindings, get_watches
 from .deletions import take_deletion_snapshot
+from .history import is_abandoned
 from .instances import get_database
 from .recording import Change, finish_deletions, is_being_deleted, record_deletion, start_deletion
 from .relations import RowWatch, get_concrete_model
@@ -67,6 +68,8 @@ def on_post_delete(sender: type[Model], instance: Model, **details: Any) -> None
         return
     using = get_database(instance, details)
     announced = _announced_deletions.pop(instance._state, None)
+    if is_abandoned(using):
+        return
     finish_deletions(binding, binding.get_pk(instance), using, batch=(sender, id(details.get("origin"))))
     if announced is None:
         return
@@ -98,6 +101,8 @@ def on_related_post_delete(sender: type[Model], instance: Model, **details: Any)
         return
     using = get_database(instance, details)
     announcement, affected = _affected_by_deletion.pop(instance._state)
+    if is_abandoned(using):
+        return
     if _is_sent_by_django(instance, details):
         affected = [change for change in affected if not is_being_deleted(change.binding, change.pk, using)]
         if not hooks.has_other_receivers(post_delete, sender):

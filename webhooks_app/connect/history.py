@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 from django.db import connections, transaction
 
 from .. import conf
+from ..db.broken_transactions import is_broken
 
 T = TypeVar("T")
 # The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
@@ -127,6 +128,17 @@ def is_in_transaction(using: str) -> bool:
     return _identify_outermost_block(connections[using]) is not None
 
 
+def is_abandoned(using: str) -> bool:
+    """Return whether the writes so far will be rolled back, so that they need no events.
+
+    A query for those events would raise an exception, and the project's own block would then end differently
+    than without the app. The blocks that Django opens for a deletion or a many-to-many change, which have no
+    savepoint, do not count: there, that exception is the only sign of the rollback.
+    """
+    connection = connections[using]
+    return is_broken(connection) and any(block.savepoint for block in connection.atomic_blocks)
+
+
 @contextmanager
 def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterator[None]:
     """Call `record` after a write, even if a signal receiver raised, because the project can still commit."""
@@ -137,7 +149,8 @@ def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterat
             with suppress(Exception):  # The project must see the first error.
                 record()
         raise
-    record()
+    if not is_abandoned(using):
+        record()
 
 
 @contextmanager

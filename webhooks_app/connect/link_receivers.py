@@ -9,6 +9,7 @@ from django.db.models.signals import m2m_changed
 from . import changes, hooks
 from .affected import build_change, find_changes, prepare_changes, record_changes
 from .bindings import Binding, get_bindings, get_watches
+from .history import is_abandoned
 from .instances import get_database
 from .recording import Change
 from .relations import LinkWatch
@@ -32,7 +33,7 @@ def on_m2m_changed(sender: type[Model], instance: Model, action: str, **details:
     state = vars(instance._state)
     other_pks = details["pk_set"]
     # `pk_set` is None for clear(). It is empty if the call changes no links.
-    if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
+    if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks) or is_abandoned(using):
         return
     # Django's managers send this signal inside a transaction, but third-party managers may not.
     with changes.ensure_transaction(using):

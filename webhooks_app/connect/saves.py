@@ -11,15 +11,14 @@ from django.db import router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
 
-from ..db.routers import read_from
 from . import changes, hooks
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
-from .history import defers_every_transaction, finally_unless_rolled_back, is_in_transaction
+from .history import defers_every_transaction, finally_unless_rolled_back, is_abandoned, is_in_transaction
 from .instances import lock_row
 from .recording import Change, record_change
 from .relations import can_outlive_related_rows, get_concrete_model
 from .schemas import get_schema
-from .snapshots import suppress_serializer_errors
+from .snapshots import read_stored_rows, suppress_serializer_errors
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -175,6 +174,8 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
     if not save.awaits_signal:
         return  # A receiver has forwarded the signal, for example from a proxy to its concrete model.
     save.awaits_signal = False
+    if save.queued and is_abandoned(save.using):
+        return
     for change in save.unqueued:
         record_change(change, save.using)
     is_recorded = hooks.list_receivers(post_save, type(instance))[-1:] == [on_post_save]
@@ -188,7 +189,7 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
 def _load_tenant_if_deferred(binding: Binding, instance: Model, using: str) -> None:
     """Load the objects that lead to a row's tenant, if they can be deleted before the row is serialized."""
     if changes.is_deferring(using) and binding.has_tenant and can_outlive_related_rows(binding.model):
-        with suppress_serializer_errors(), read_from(using):  # A later write can complete the row.
+        with suppress_serializer_errors(), read_stored_rows(using):  # A later write can complete the row.
             binding.getters["tenant"](instance)
 
 

@@ -14,6 +14,7 @@ from ..core.events.changed_fields import PREVIOUS, find_previous_values, has_cha
 from ..core.json import strict_json
 from ..core.json.numbers import loads_exact
 from ..core.matching.debounce import get_row_key
+from ..db.broken_transactions import require_intact_transaction
 from ..db.routers import read_from
 from ..exceptions import InvalidEvent
 from ..ids import new_id
@@ -30,6 +31,11 @@ from .schemas import get_schema
 # The arguments of `emit()` that apply only to saves and deletions. Projects derive them from columns such as
 # a version number or a modification time, and a relation change does not update those columns.
 _SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
+_BROKEN_BY_FUNCTION: Final = (
+    "A serializer or another function that was passed to connect_model() caught a database error, or broke "
+    "the transaction in another way. To keep the row, give its query its own transaction.atomic() block, and "
+    "catch the error outside it."
+)
 
 
 class Occasion(Enum):
@@ -82,7 +88,7 @@ def take_snapshot(
     substitute only after an exception.
     """
     reader = _Reader(binding, using, event_types, attributes, occasion)
-    with read_from(using):
+    with read_stored_rows(using):
         if not can_hide:
             return reader.read(row)
         try:
@@ -200,6 +206,13 @@ class _Reader:
             return Snapshot(is_included=True)
         draft.data = binding.serializer(row)
         return Snapshot(True, draft)
+
+
+@contextmanager
+def read_stored_rows(using: str) -> Iterator[None]:
+    """Run the project's functions on the database that was written, in the transaction of that write."""
+    with read_from(using), require_intact_transaction(using, _BROKEN_BY_FUNCTION):
+        yield
 
 
 @contextmanager

@@ -1,7 +1,10 @@
 """MySQL's and MariaDB's error numbers, and the equivalent SQLSTATE codes of PostgreSQL."""
 
 DUPLICATE_KEY = 1062
+LOCK_WAIT_TIMEOUT = 1205
 NO_SUCH_SAVEPOINT = 1305
+# These errors roll back the whole transaction: a serialization failure, a full lock table and a deadlock.
+TRANSACTION_ROLLBACKS = (1020, 1206, 1213)
 
 _DRIVERS = ("MySQLdb", "pymysql")
 # MySQL's own SQLSTATE is "HY000" for most of these errors, and mysqlclient does not report it.

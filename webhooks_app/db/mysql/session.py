@@ -7,7 +7,7 @@ from typing import Any
 from django.db import DatabaseError, Error, transaction
 
 from ..options import override_options
-from .errors import NO_SUCH_SAVEPOINT, get_error_number
+from .errors import LOCK_WAIT_TIMEOUT, NO_SUCH_SAVEPOINT, TRANSACTION_ROLLBACKS, get_error_number
 
 # The options, in seconds, of the connections that the app opens itself. The project's own options take
 # precedence. MySQL's client library can try a read three times, which must still take less than a minute.
@@ -45,6 +45,16 @@ def short_transaction(connection: Any) -> Iterator[None]:
         if connection.connection is session:
             with suppress(Error), connection.cursor() as cursor:
                 cursor.execute(_RESTORE_TIMEOUTS_SQL)
+
+
+def has_rolled_back(connection: Any, error: Error) -> bool:
+    """Return whether the server has rolled back the whole transaction, instead of the failed statement."""
+    number = get_error_number(error)
+    if number != LOCK_WAIT_TIMEOUT:
+        return number in TRANSACTION_ROLLBACKS
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT @@innodb_rollback_on_timeout")
+        return bool(cursor.fetchone()[0])
 
 
 @contextmanager

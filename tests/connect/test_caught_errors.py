@@ -1,0 +1,66 @@
+"""A caught database error never undoes a write silently. `transactions/test_grid.py` has the combinations."""
+
+from contextlib import nullcontext, suppress
+
+import pytest
+from django.db import IntegrityError, connection, transaction
+from django.db.models.signals import post_delete, post_save
+
+from tests.support.connect.model_events import connect, deferring, events
+from tests.support.connect.models import Order, Tag
+from webhooks_app import emit_model_events
+
+__all__ = ["deferring"]
+
+BY_RECEIVER = r"receiver caught a database error.* own transaction\.atomic\(\) block"
+
+
+def catch_failed_write(block=nullcontext, **_):
+    with suppress(IntegrityError), block():
+        Tag.objects.create(name=None)
+
+
+def test_save_raises_with_the_caught_error_as_its_cause(tables, deferring, listen):
+    connect(str)
+    listen(post_save, Order, catch_failed_write)
+    with pytest.raises(transaction.TransactionManagementError, match=BY_RECEIVER) as raised:
+        Order.objects.create()
+    assert isinstance(raised.value.__cause__, IntegrityError)
+    assert (Order.objects.count(), events(), connection.execute_wrappers) == (0, [], [])
+
+
+def test_own_block_of_the_receiver_keeps_the_row_and_its_event(tables, deferring, listen):
+    connect(lambda order: order.name)
+    listen(post_save, Order, lambda **_: catch_failed_write(transaction.atomic))
+    Order.objects.create(name="kept")
+    assert (Order.objects.get().name, events()) == ("kept", [("created", "kept")])
+
+
+def test_save_also_raises_in_a_test_case(table_names, db, deferring, listen):
+    connect(str)
+    listen(post_save, Order, catch_failed_write)
+    with pytest.raises(transaction.TransactionManagementError, match=BY_RECEIVER):
+        Order.objects.create()
+
+
+def test_receiver_that_repairs_the_transaction_keeps_the_event(tables, listen):
+    connect(lambda order: order.name)
+    listen(post_save, Order, lambda **_: transaction.set_rollback(True))
+    listen(post_save, Order, lambda **_: transaction.set_rollback(False), last=True)
+    Order.objects.create(name="kept")
+    assert events() == [("created", "kept")]
+
+
+def test_deletion_outside_a_block_of_the_project_does_not_fail_silently(tables, listen):
+    order = Order.objects.create()
+    connect(str)
+    listen(post_delete, Order, catch_failed_write)
+    with pytest.raises(transaction.TransactionManagementError):
+        order.delete()
+
+
+def test_condition_cannot_silently_undo_the_events_of_a_bulk_update(tables):
+    Order.objects.bulk_create([Order(name="sent"), Order(name="hidden")])
+    connect(str, condition=lambda order: order.name == "sent" or catch_failed_write())
+    with pytest.raises(transaction.TransactionManagementError, match="passed to connect_model"):
+        emit_model_events(Order.objects.all())

@@ -17,6 +17,7 @@ from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..ops.outages import FailureExplainer
+from ..ops.signatures import SignatureAdvisor
 from ..pages.attempts import describe_attempt, get_latest_cause, get_response_excerpt
 from ..pages.deliveries import explain_hold
 from ..pages.delivery_tone import choose_tone
@@ -54,6 +55,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         request_display = RequestDisplay(delivery.endpoint, delivery, show_settings=endpoint is not None)
     url = delivery.endpoint.url if hasattr(delivery, "endpoint") else ""
     explainer = FailureExplainer()
+    advisor = SignatureAdvisor(alias, [row.endpoint for row in attempts[:1]])
     attempt_details = [
         describe_attempt(
             row,
@@ -62,6 +64,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
             url=url,
             request_display=request_display,
             explainer=explainer,
+            advisor=advisor,
         )
         for row in attempts
     ]

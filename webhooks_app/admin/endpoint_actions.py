@@ -182,6 +182,7 @@ ACTIONS = {
         text="Creates a new secret and shows it once. Update the receiver before the current secret expires.",
         button="Rotate",
         form=RotateForm,
+        shows_secret_hints=True,
         duplicate_advice="The new secret is shown only once. If you have not copied it, rotate it again.",
         run=lambda actor, endpoint, values: rotate_secret(actor, endpoint, **values).keys,
     ),

@@ -20,6 +20,7 @@ from django.utils.html import format_html
 
 from ..actions.access.actor import Actor
 from ..actions.endpoints.keys import NewKeys
+from ..actions.endpoints.secret_hints import list_secret_hints
 from ..core.counts import get_count_suffix, is_uncounted
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint, Job
@@ -69,6 +70,7 @@ class Action:
         presets: Returns one-click choices to show above the form.
         redirects_to_overview: Whether to redirect to the overview instead of the object afterwards.
         suggests_recovery: Whether the success message links to the endpoint's recovery page.
+        shows_secret_hints: Whether to show the last characters of the endpoint's secrets.
         duplicate_advice: What to do if the form is submitted a second time.
     """
 
@@ -81,6 +83,7 @@ class Action:
     presets: Callable[[Actor, Any], list[Preset]] | None = None
     redirects_to_overview: bool = False
     suggests_recovery: bool = False
+    shows_secret_hints: bool = False
     duplicate_advice: str = "Check the result before you submit it again."
 
 
@@ -156,6 +159,7 @@ def handle_action_page(
         form=form,
         confirmed=CONFIRMATION_FIELD,
         presets=presets,
+        secret_hints=list_secret_hints(staff_actor(request), obj) if action.shows_secret_hints else [],
         **context,
     )
 

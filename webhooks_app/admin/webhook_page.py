@@ -21,6 +21,7 @@ from ..models import Endpoint
 from ..ops.report import PERIODS, Report, build_report, list_recent_undelivered
 from ..ops.undelivered.account import Account, Ledger
 from ..pages import texts
+from ..pages.owner_links import build_verification_url
 from ..pages.permissions import may_read_responses
 from ..pages.readiness import get_page_status
 from ..pages.recovery import build_recovery_offer
@@ -137,10 +138,12 @@ def _draft_owner_message(endpoint: Endpoint, report: Report, time_zone: str) -> 
     missed = report.account.missed
     progress = "We are still retrying." if endpoint.state.enabled else "The endpoint is disabled."
     status = f"Missed events so far: {missed:,}." if missed else progress
+    code_url = build_verification_url(endpoint) if cause.concerns_signature else ""
+    code_link = f"How to verify signatures: {code_url} " if code_url else ""
     return (
         f"Our webhooks to {host} have been failing "
         f"since {local_since.day} {local_since:%b %H:%M} ({time_zone}). "
         f"{make_readable(cause.message)} {cause.fix} {status} "
-        "Failed events can be resent once this is fixed. "
+        f"Failed events can be resent once this is fixed. {code_link}"
         f"Endpoint: {endpoint.public_id}"
     )

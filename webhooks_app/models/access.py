@@ -79,7 +79,7 @@ class AuditEntry(TolerantJsonModel):
     Four modules base decisions on entries: `actions.jobs.recover_all` (why a downtime began),
     `pipeline.record.outages` (whether a dead endpoint was enabled, and whether a success was a resend),
     `actions.access.portal_links` (a link's user) and `actions.access.api_keys` (a link's creator). Add no
-    more, because entries can be pruned.
+    more, because entries can be pruned. `ops.signatures` only quotes the time of a rotation, if it finds one.
     """
 
     normalizers = {"details": stored_json.read_object}

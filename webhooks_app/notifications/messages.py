@@ -22,15 +22,15 @@ from ..conf import current
 from ..core.errors.causes import explain_failure
 from ..core.monitoring.incidents import Stage
 from ..core.monitoring.progress import NOT_POLLED_CAUSE
-from ..core.states import AttemptResult
 from ..core.text.trimming import trim
 from ..db.transactions import db_now
 from ..models import Endpoint, Incident
+from ..ops.sample import LatestFailure
+from ..ops.signatures import SignatureAdvisor
 from ..ops.undelivered.account import load_account
+from ..pages.owner_links import build_portal_url, build_verification_url
 from ..pages.texts import get_endpoint_names, translated
 from ..pages.webhook import describe_disabled_reason, format_capped_count
-from ..routing import find_portal_path
-from ..site_urls import build_site_url, get_site_path
 from . import OwnerContact
 
 logger = logging.getLogger("webhooks_app.alerts")
@@ -64,16 +64,22 @@ def load_contact(endpoint: Endpoint) -> OwnerContact:
 
 @_log_traceback("Could not render the email to a webhook's owner.")
 def build_message(
-    incident: Incident, stage: Stage, contact: OwnerContact, failure: AttemptResult | None
+    incident: Incident, stage: Stage, contact: OwnerContact, failure: LatestFailure | None
 ) -> EmailMultiAlternatives:
     """Render the email for a stage. Without `failure`, it describes the incident's stored failure."""
     endpoint = incident.endpoint
     if failure is None and incident.failure:
-        failure = AttemptResult(**incident.failure)
-    cause = explain_failure(failure, possessive="Your", url=endpoint.url) if failure else None
+        failure = LatestFailure(**incident.failure)
+    alias = current().DATABASE
+    cause = None
     if stage is Stage.NOT_POLLED:
         cause = NOT_POLLED_CAUSE
-    alias = current().DATABASE
+    elif failure:
+        cause = explain_failure(failure, possessive="Your", url=endpoint.url)
+        cause = SignatureAdvisor(alias, [endpoint]).advise(cause, endpoint, failure.request)
+    needs_code = cause is not None and cause.concerns_signature and stage is not Stage.RECOVERED
+    # A project that gives a URL of its own may show the portal elsewhere, such as in a frame.
+    verification_url = build_verification_url(endpoint) if needs_code and not contact.portal_url else ""
     account = load_account(alias, endpoint, db_now(alias))
     recover_since = account.recovery_since if stage is Stage.RECOVERED else None
     with translation.override(contact.language or settings.LANGUAGE_CODE):
@@ -87,6 +93,7 @@ def build_message(
             "fix": translated(cause.fix) if cause else "",
             "disabled_reason": describe_disabled_reason(endpoint),
             "portal_url": contact.portal_url or _build_portal_url(endpoint, recover_since),
+            "verification_url": verification_url,
             "missed_count": account.missed,
             "has_more_missed": account.has_more_missed,
             "has_later_retries": account.recoverable_retries > 0,
@@ -108,20 +115,10 @@ def build_message(
 
 def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str:
     """Return the URL of the endpoint's page or recovery form, or "" if the portal has no such URL."""
-    if not current().SITE_URL or endpoint.scope == "platform":
-        return ""
-    try:
-        home = find_portal_path(endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
-    except Exception:  # The project's function can raise anything, and the owner must still be told.
-        logger.exception("Could not build the link to the portal, so an owner's email has none.")
-        return ""
-    if home is None:
-        return ""
-    is_in_urlconf = home.startswith(f"{get_site_path()}/")
-    url = build_site_url(f"{home}{endpoint.public_id}/", use_site_path=not is_in_urlconf)
     if recover_since is None:
-        return url
-    return f"{url}recover/?" + urlencode({"since": recover_since.isoformat(timespec="seconds")})
+        return build_portal_url(endpoint, f"{endpoint.public_id}/")
+    query = urlencode({"since": recover_since.isoformat(timespec="seconds")})
+    return build_portal_url(endpoint, f"{endpoint.public_id}/recover/?{query}")
 
 
 def _render_text(name: str, context: dict[str, Any]) -> str:

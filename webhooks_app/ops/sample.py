@@ -16,6 +16,7 @@ from ..core.retries.retry import is_internal_error
 from ..core.states import AttemptResult
 from ..db.transactions import open_cursor
 from ..models import Attempt, Endpoint
+from .signatures import UNKNOWN_REQUEST, RejectedRequest, describe_request
 
 SAMPLE_PERIOD = timedelta(hours=24)
 MIN_SAMPLE_SIZE, MAX_SAMPLE_SIZE = 100, 1_000
@@ -33,7 +34,11 @@ _READ_RECENT_FAILURES = f"""
         http_status,
         detail,
         duration_ms,
-        CAST(reply_headers AS text) AS reply_headers
+        CAST(reply_headers AS text) AS reply_headers,
+        "trigger",
+        signature,
+        request_summary,
+        created_at
     FROM (
         SELECT *
         FROM webhooks_app_attempt
@@ -99,6 +104,17 @@ class _Failure(NamedTuple):
     detail: str
     duration_ms: int
     reply_headers: str
+    trigger: str
+    signature: str
+    request_summary: str | None
+    created_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class LatestFailure(AttemptResult):
+    """The result of an endpoint's latest failed attempt, and what is known about its request."""
+
+    request: RejectedRequest = UNKNOWN_REQUEST
 
 
 def get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
@@ -112,7 +128,7 @@ def get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
     return rows.order_by("-endpoint_id", "-id")
 
 
-def get_latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
+def get_latest_failure(alias: str, endpoint: Endpoint) -> LatestFailure:
     """Return the result of the latest failed attempt, with the details that are still stored.
 
     When the same failure repeats, most attempts are stored without the response. The returned headers can
@@ -121,7 +137,7 @@ def get_latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
     return get_latest_failures(alias, [endpoint])[endpoint.pk]
 
 
-def get_latest_failures(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, AttemptResult]:
+def get_latest_failures(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, LatestFailure]:
     """Return the result of `get_latest_failure()` for each endpoint ID, in one query."""
     if not endpoints:
         return {}
@@ -129,25 +145,32 @@ def get_latest_failures(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, 
     with open_cursor(alias) as tx:
         keys = ({"endpoint_id": "bigint"}, [(pk,) for pk in failures])
         for row in map(_Failure._make, tx.query_union(_READ_RECENT_FAILURES, {}, keys)):
-            failures[row.endpoint_id].append(row)
+            created_at = tx.dialect.parse_datetime(row.created_at)
+            failures[row.endpoint_id].append(row._replace(created_at=created_at))
     return {endpoint.pk: _find_failure(endpoint, failures[endpoint.pk]) for endpoint in endpoints}
 
 
-def _find_failure(endpoint: Endpoint, failures: Iterable[_Failure]) -> AttemptResult:
+def _find_failure(endpoint: Endpoint, failures: Iterable[_Failure]) -> LatestFailure:
     newest_first = sorted(failures, key=lambda row: row.id, reverse=True)
     if not newest_first:
-        return AttemptResult(error=endpoint.state.last_error or "other")
+        return LatestFailure(error=endpoint.state.last_error or "other")
     latest = newest_first[0]
     similar = (
         row for row in newest_first if (row.error, row.http_status) == (latest.error, latest.http_status)
     )
     stored_headers = (read_pairs(json.loads(row.reply_headers)) for row in similar)
-    return AttemptResult(
+    return LatestFailure(
         error=latest.error,
         http_status=latest.http_status,
         detail=latest.detail,
         duration_ms=latest.duration_ms,
         headers=tuple((name, value) for name, value in next(filter(None, stored_headers), [])),
+        request=describe_request(
+            latest.created_at,
+            trigger=latest.trigger,
+            signature=latest.signature,
+            summary=latest.request_summary,
+        ),
     )
 
 

@@ -6,12 +6,15 @@ from dataclasses import dataclass, replace
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
+from .. import conf
 from ..core.errors.causes import Cause, format_status
+from ..core.errors.signatures import excuse_forged_test, may_concern_signature
 from ..core.states import AttemptResult
 from ..core.text.charsets import convert_to_utf8
 from ..core.text.untrusted import escape_unprintable
 from ..models import Attempt
 from ..ops.outages import FailureExplainer
+from ..ops.signatures import SignatureAdvisor, describe_request
 from . import texts
 from .deliveries import ERROR_LABELS
 from .sent_requests import RequestDisplay, RequestPreview
@@ -80,6 +83,8 @@ def describe_attempt(
     url: str = "",
     request_display: RequestDisplay | None = None,
     explainer: FailureExplainer | None = None,
+    advisor: SignatureAdvisor | None = None,
+    may_sign: bool = False,
 ) -> AttemptDetails:
     """Prepare an attempt for display.
 
@@ -88,7 +93,9 @@ def describe_attempt(
         may_read: Whether the user may read the event, which the request and the response can reveal.
         url: The endpoint URL, which determines the advice for a failure.
         request_display: The RequestDisplay for the attempt's delivery. Pass the same instance for all
-            attempts of a delivery, so that its queries run only once. The same applies to `explainer`.
+            attempts of a delivery, so that its queries run only once. The same applies to `explainer` and
+            `advisor`.
+        may_sign: Whether the curl command of a test gets a new signature.
     """
     headers = tuple((name, value) for name, value in attempt.reply_headers)
     result = AttemptResult(
@@ -102,6 +109,17 @@ def describe_attempt(
     is_mistyped = attempt.trigger == Attempt.Trigger.TEST and attempt.detail == "not_found"
     failed_at = None if is_mistyped else attempt.created_at
     cause = (explainer or FailureExplainer()).explain(result, failed_at, possessive=possessive, url=url)
+    if cause and attempt.trigger == Attempt.Trigger.FORGED:
+        cause = excuse_forged_test(cause)
+    elif cause and may_concern_signature(cause) and hasattr(attempt, "endpoint"):
+        advisor = advisor or SignatureAdvisor(conf.current().DATABASE, [attempt.endpoint])
+        request = describe_request(
+            attempt.created_at,
+            trigger=attempt.trigger,
+            signature=attempt.signature,
+            summary=attempt.request_summary,
+        )
+        cause = advisor.advise(cause, attempt.endpoint, request)
     summary = str(ERROR_LABELS.get(attempt.error, attempt.error))
     # An attempt that succeeded without an HTTP status went to a broker or an object store.
     if not attempt.error and attempt.http_status is None:
@@ -122,5 +140,5 @@ def describe_attempt(
         body=texts.render_body(convert_to_utf8(attempt.reply_body, headers)) if attempt.reply_body else "",
         request=request_display.format_head(attempt),
         request_note=request_display.describe_omissions(attempt),
-        test_preview=request_display.preview_test(attempt),
+        test_preview=request_display.preview_test(attempt, may_sign=may_sign),
     )

@@ -128,7 +128,7 @@ class RequestDisplay:
         """
         if self._content is None:
             return None
-        preview = RequestPreview(texts.render_body(self._content.body))
+        preview = _preview_body(self._content.body)
         attempt = next((each for each in attempts if each.body_sha256), None)
         if attempt is None or not self._config.is_http:
             return preview
@@ -142,13 +142,45 @@ class RequestDisplay:
             if array is None:
                 return preview
             message = replace(message, content=array)
+        return self._add_command(preview, attempt, message, may_sign=may_sign, is_same_body=is_same_body)
+
+    def preview_test(self, attempt: Attempt, *, may_sign: bool = False) -> RequestPreview | None:
+        """Return the body and the curl command of a test. See `preview()` for `may_sign`.
+
+        Return None for any other attempt, and if the body cannot be rebuilt.
+        """
+        content = self._render_test(attempt)
+        if content is None:
+            return None
+        is_same_body = _has_digest(content, attempt)
+        note = "" if is_same_body else str(_CHANGED_BODY_NOTE)
+        if note and attempt.event_type == url_verification.EVENT_TYPE:
+            note = gettext("The challenge is a random value that is not stored.")
+        message = self._build_message(attempt, self._get_summary(attempt))
+        preview = _preview_body(message.content.body, note)
+        if not self._config.is_http:
+            return preview
+        return self._add_command(preview, attempt, message, may_sign=may_sign, is_same_body=is_same_body)
+
+    def _add_command(
+        self,
+        preview: RequestPreview,
+        attempt: Attempt,
+        message: Message,
+        *,
+        may_sign: bool,
+        is_same_body: bool,
+    ) -> RequestPreview:
         if not self._show_settings or self._endpoint.deleted_at:
             return preview
-        if may_sign and (command := self._build_signed_command(message)):
+        is_forged = attempt.trigger == Attempt.Trigger.FORGED
+        forged_note = gettext("Like the test, this command has an invalid signature.") if is_forged else ""
+        config = self._config.with_invalid_keys() if may_sign and is_forged else self._config
+        if may_sign and (command := self._build_signed_command(config, message)):
             note = gettext(
                 "Most servers accept this signature for five minutes. Reload the page for a new one."
             )
-            return replace(preview, command=command, command_note=note)
+            return replace(preview, command=command, command_note=forged_note or note)
         # Otherwise, reuse the attempt's stored signature. That is not possible if the signature contains "…",
         # which marks a part that was truncated or omitted for security.
         is_complete = attempt.signature and attempt.request_summary and "…" not in attempt.signature
@@ -157,19 +189,12 @@ class RequestDisplay:
         note = gettext(
             "Most servers reject signatures older than five minutes. Resend the event to get a new signature."
         )
+        if attempt.is_test:
+            note = gettext(
+                "Most servers reject signatures older than five minutes. Send another test to get a new one."
+            )
         command = self._build_command(message, _parse_signatures(attempt))
-        return replace(preview, command=command, command_note=note)
-
-    def preview_test(self, attempt: Attempt) -> RequestPreview | None:
-        """Return the body of a test. None for any other attempt, and if the body cannot be rebuilt."""
-        content = self._render_test(attempt)
-        if content is None:
-            return None
-        note = "" if _has_digest(content, attempt) else str(_CHANGED_BODY_NOTE)
-        if note and attempt.event_type == url_verification.EVENT_TYPE:
-            note = gettext("The challenge is a random value that is not stored.")
-        body = content.body if attempt.batch_id is None else join_contents([content]).body
-        return RequestPreview(texts.render_body(body), note)
+        return replace(preview, command=command, command_note=forged_note or note)
 
     def _render_test(self, attempt: Attempt) -> Content | None:
         if not (attempt.is_test and attempt.body_sha256):
@@ -202,10 +227,9 @@ class RequestDisplay:
             contents.append(content)
         return join_contents(contents)
 
-    def _build_signed_command(self, message: Message) -> str:
+    def _build_signed_command(self, config: EndpointConfig, message: Message) -> str:
         message = replace(message, timestamp=int(timezone.now().timestamp()))
         try:
-            config = self._config
             # Resolve any references to an external secret store.
             if config.secret_scope is not None:
                 config = run_steps(resolve_config(config, message.timestamp), https.transport().post)
@@ -299,6 +323,14 @@ def _has_digest(content: Content, attempt: Attempt) -> bool:
     return bytes(attempt.body_sha256 or b"") == hashlib.sha256(content.body).digest()
 
 
+def _preview_body(body: bytes, note: str = "") -> RequestPreview:
+    try:
+        body.decode()
+    except UnicodeDecodeError:  # A project's own format can be binary, but a clipboard holds text.
+        note = note or gettext("This body is not UTF-8 text, so a copy of it does not match the signature.")
+    return RequestPreview(texts.render_request_body(body), note)
+
+
 def _add_batch(preview: RequestPreview, attempt: Attempt, array: Content | None) -> RequestPreview:
     note = gettext("This event was number {position} of {count} in a batch.").format(
         position=(attempt.batch_position or 0) + 1, count=attempt.batch_size
@@ -308,7 +340,7 @@ def _add_batch(preview: RequestPreview, attempt: Attempt, array: Content | None)
             "The whole request cannot be shown, because one of its events is unavailable or has changed."
         )
         return replace(preview, batch_note=f"{note} {reason}")
-    return replace(preview, batch_note=note, batch_body=texts.render_body(array.body))
+    return replace(preview, batch_note=note, batch_body=texts.render_request_body(array.body))
 
 
 def _render_contents(

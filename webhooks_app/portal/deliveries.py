@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from django.db.models import prefetch_related_objects
@@ -30,6 +31,7 @@ from ..actions.deliveries.attempt import is_gap_notice, resend
 from ..actions.deliveries.listing import DeliverySelection
 from ..actions.deliveries.replay import replay
 from ..actions.deliveries.search import get_readable_event_ids
+from ..actions.endpoints.secret_hints import list_secret_hints
 from ..core.errors.causes import get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
@@ -37,6 +39,7 @@ from ..exceptions import InvalidRequest
 from ..models import Attempt, Delivery, Endpoint
 from ..models.endpoint import mark_namesakes
 from ..ops.outages import FailureExplainer
+from ..ops.signatures import SignatureAdvisor
 from ..pages import texts
 from ..pages.attempts import describe_attempt, get_latest_cause, get_response_excerpt
 from ..pages.deliveries import (
@@ -282,6 +285,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     )
     url = delivery.endpoint.url
     explainer = FailureExplainer()
+    advisor = SignatureAdvisor(conf.current().DATABASE, [delivery.endpoint])
     details = [
         describe_attempt(
             each,
@@ -290,6 +294,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             url=url,
             request_display=request_display,
             explainer=explainer,
+            advisor=advisor,
         )
         for each in attempts
     ]
@@ -313,6 +318,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         delivery=delivery,
         attempts=details,
         cause=cause,
+        secret_hints=partial(list_secret_hints, actor, delivery.endpoint),
         response_excerpt=get_response_excerpt(details),
         latest_stored=next((stored.attempt for stored in details if stored.body or stored.headers), None),
         live=watch_delivery(request, delivery) if delivery.state == PENDING else "",

@@ -1,6 +1,7 @@
 """Views for creating an endpoint, rotating its secret and showing test results."""
 
 import re
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
@@ -8,12 +9,13 @@ from django.shortcuts import redirect
 from django.utils.html import format_html
 from django.utils.translation import gettext
 
-from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_SECRETS, Actor, require
+from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor, require
 from ..actions.access.quotas import validate_url
 from ..actions.access.visible import find_unreadable_responses, get_attempt, get_endpoint
 from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
+from ..actions.endpoints.secret_hints import list_secret_hints
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import Cause
@@ -115,7 +117,12 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
         else:
             return _show_keys(request, endpoint, rotated.keys, warnings=rotated.warnings)
     return render(
-        request, "rotate_secret", form=form, endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label
+        request,
+        "rotate_secret",
+        form=form,
+        endpoint=endpoint,
+        name=texts.get_endpoint_names(endpoint).label,
+        secret_hints=list_secret_hints(actor, endpoint),
     )
 
 
@@ -155,12 +162,14 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         return redirect(f"{url}?done=test_queued")
     # A signature test sends a request with a deliberately invalid (forged) signature.
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0
-    details = describe_attempt(attempt, "Your", may_read=may_read, url=endpoint.url)
+    may_sign = actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
+    details = describe_attempt(attempt, "Your", may_read=may_read, url=endpoint.url, may_sign=may_sign)
     return render(
         request,
         "signature_test_result" if is_forged else "test_result",
         attempt=attempt,
         details=details,
+        secret_hints=partial(list_secret_hints, actor, endpoint),
         verdict=_judge_signature_test(attempt, details.cause) if is_forged else None,
         response_excerpt=extract_response_message(attempt) if may_read else "",
         endpoint=endpoint,

@@ -16,6 +16,7 @@ from ..actions.deliveries.attempt import send_test
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.endpoints.advice import collect_update_warnings
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, dismiss_missed, enable, pause, resume
+from ..actions.endpoints.secret_hints import list_secret_hints
 from ..actions.endpoints.update import update_endpoint
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.ids import parse_id
@@ -106,7 +107,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         return _render_activity(request, actor, endpoint)
     live = watch_endpoints(request, [endpoint.pk])
     account = load_endpoint_account(actor, endpoint, expects_counts=True)
-    context = {**build_header_context(account, "deliveries"), **_build_banner_context(account)}
+    context = {**build_header_context(account, "deliveries"), **_build_banner_context(actor, account)}
     return render_list(request, actor, "webhook", DeliveryFilterForm(request.GET), live=live, **context)
 
 
@@ -127,12 +128,14 @@ def _render_activity(request: HttpRequest, actor: Actor, endpoint: Endpoint) -> 
     )
 
 
-def _build_banner_context(account: Account) -> dict[str, Any]:
+def _build_banner_context(actor: Actor, account: Account) -> dict[str, Any]:
     state = account.endpoint.state
     cause = account.diagnose("Your")
     is_waiting = get_account_status(account) in WAITING_STATUSES
     return {
         "cause": cause,
+        # This is a function, so secrets are decrypted only if the banner shows their hints.
+        "secret_hints": partial(list_secret_hints, actor, account.endpoint),
         # The header omits its own button if the banner has one.
         "banner_offers_test": is_unverified(state) or (cause and not is_waiting),
         "waiting_reason": get_waiting_reason(account),
@@ -167,6 +170,7 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         **build_header_context(load_endpoint_account(actor, endpoint), "settings"),
         "advice": advice,
         "seen": revision,
+        "secret_hints": list_secret_hints(actor, endpoint),
     }
     return render(request, "settings", form=form, **context)
 

@@ -1,4 +1,4 @@
-"""Template tags that link the cause of a failure to the form fields that can fix it."""
+"""Template tags that link the cause of a failure to the pages and form fields that can fix it."""
 
 from typing import TYPE_CHECKING
 
@@ -18,15 +18,36 @@ register = template.Library()
 
 
 @register.simple_tag(takes_context=True)
-def portal_fix_links(context: RequestContext, code: str, endpoint: Endpoint, *, is_test: bool = False) -> str:
-    """Link to the portal's form fields that can fix the failure with the cause `code`.
+def portal_fix_links(
+    context: RequestContext, code: str, endpoint: Endpoint, *, is_test: bool = False, is_signed: bool = False
+) -> str:
+    """Link to the portal's pages and form fields that can fix the failure with the cause `code`.
 
-    If such fields exist but the portal offers none of them, refer the customer to support.
+    Pass the cause's `concerns_signature` as `is_signed`, to link to the verification code first.
     """
+    if not endpoint or endpoint.deleted_at:
+        return ""
+    groups = (
+        _link_to_verification(context, endpoint) if is_signed else "",
+        _link_to_fields(context, code, endpoint, is_test=is_test) if context.get("may_manage") else "",
+    )
+    return format_html_join(" · ", "{}", ((group,) for group in groups if group))
+
+
+def _link_to_verification(context: RequestContext, endpoint: Endpoint) -> str:
+    url = reverse_url("webhooks_portal:security", request=context.request)
+    sections = {
+        "verify": gettext("How to verify signatures"),
+        "signature-problems": gettext("Why a signature is rejected"),
+    }
+    arguments = ((url, endpoint.public_id, anchor, text) for anchor, text in sections.items())
+    return format_html_join(" · ", '<a href="{}?endpoint={}#{}">{}</a>', arguments)
+
+
+def _link_to_fields(context: RequestContext, code: str, endpoint: Endpoint, *, is_test: bool) -> str:
+    """Link to the form's fields. If the portal offers none of them, refer the customer to support."""
     from ..pages.advice import BATCH_SIZE, get_field_links
 
-    if not context.get("may_manage") or not endpoint or endpoint.deleted_at:
-        return ""
     all_links = get_field_links(code, endpoint, is_test=is_test)
     links = get_field_links(code, endpoint, conf.current().PORTAL_OPTIONS, is_test=is_test)
     url = reverse_url("webhooks_portal:settings", [endpoint.public_id], request=context.request)

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from ..text.texts import Text, describe_time, join_texts, translatable
-from .causes import Cause
+from .causes import Cause, FixedBy
 
 # What else to check, for each cause that a rejected signature can have.
 _OTHER_CHECKS: Final[Mapping[str, Text]] = {
@@ -35,6 +35,12 @@ _PUBLIC_KEY_CHECK: Final = translatable(
     "Check that the server verifies the signature with this endpoint's current public key and the raw body, "
     "before parsing it."
 )
+_SECRET_ENDED: Final = translatable(
+    "We stopped signing with an old secret on {time}, after the last successful request."
+)
+_KEY_ENDED: Final = translatable(
+    "We stopped signing with an old key on {time}, after the last successful request."
+)
 
 
 def may_concern_signature(cause: Cause) -> bool:
@@ -51,17 +57,16 @@ def add_signature_advice(cause: Cause, *, has_secret: bool, key_ended_at: dateti
     """
     sentences = [_SECRET_CHECK if has_secret else _PUBLIC_KEY_CHECK, _OTHER_CHECKS[cause.code]]
     if key_ended_at is not None:
-        ending = (
-            translatable(
-                "We stopped signing with an old secret on {time}, after the last successful request."
-            )
-            if has_secret
-            else translatable(
-                "We stopped signing with an old key on {time}, after the last successful request."
-            )
-        )
+        ending = _SECRET_ENDED if has_secret else _KEY_ENDED
         sentences.insert(0, ending.with_params(time=describe_time(key_ended_at)))
     return replace(cause, fix=join_texts(sentences), concerns_signature=True)
+
+
+def excuse_forged_test(cause: Cause) -> Cause:
+    """Return the cause for a test with an invalid signature, which the receiver is expected to reject."""
+    if not may_concern_signature(cause):
+        return cause
+    return replace(cause, fix=translatable("No action is required."), fixed_by=FixedBy.NOBODY)
 
 
 def find_key_end(ends: Iterable[datetime], succeeded_at: datetime, failed_at: datetime) -> datetime | None:

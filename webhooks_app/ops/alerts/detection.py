@@ -31,6 +31,7 @@ from ..overview import DAY, REPORTABLE_DISABLED, build_failing_filter, is_auto_d
 from ..problems import describe_resolved, find_problems
 from ..rejections import REJECTION_FIX, find_rejections
 from ..sample import get_latest_failure
+from ..signatures import SignatureAdvisor
 from ..undelivered.account import Account, load_accounts
 from ..undelivered.counts import REPORTED_DELIVERY
 from .channels import admin_url
@@ -300,6 +301,7 @@ def _explain_failure_kind(alias: str, kind: str, owner_name: str, endpoint: Endp
     possessive = format_possessive(owner_name, unnamed=f"{owner_kind} {owner_name}'s")
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
     explanation = explain_failure(result, possessive=possessive, url=endpoint.url)
+    explanation = SignatureAdvisor(alias, [endpoint]).advise(explanation, endpoint, latest_failure.request)
     return explanation or Cause(kind, "", "")
 
 

@@ -13,7 +13,6 @@ from ...core.errors.causes import Cause, FixedBy
 from ...core.monitoring.network import OUTAGE_CAUSE
 from ...core.monitoring.progress import FIXED_BY, NOT_POLLED_CAUSE, STALL_PERIOD, UNKNOWN_STALL, Reason
 from ...core.retries.policies import DAY
-from ...core.states import AttemptResult
 from ...models import Downtime, Endpoint
 from ...pipeline.scheduling.states import EPOCH
 from ...tenancy import Retention, load_retention
@@ -30,7 +29,8 @@ from ..holds import (
     is_active,
 )
 from ..outages import FailureExplainer
-from ..sample import get_latest_failures
+from ..sample import LatestFailure, get_latest_failures
+from ..signatures import SignatureAdvisor
 from . import counts
 from .backlog import get_backlog_seconds
 from .concurrency import ConcurrencyHold, find_concurrency_hold
@@ -83,9 +83,14 @@ class Ledger:
         return counts.count_deliveries(self.alias, self._endpoints, cutoffs, self.now)
 
     @cached_property
-    def latest_failures(self) -> dict[int, AttemptResult]:
+    def latest_failures(self) -> dict[int, LatestFailure]:
         """The latest failed attempt of each endpoint that has not succeeded since, by endpoint ID."""
         return get_latest_failures(self.alias, [row for row in self._endpoints if _has_last_failure(row)])
+
+    @cached_property
+    def signature_advisor(self) -> SignatureAdvisor:
+        """The advisor for the endpoints that have a latest failure."""
+        return SignatureAdvisor(self.alias, [row for row in self._endpoints if _has_last_failure(row)])
 
     @cached_property
     def recoverable_failures(self) -> Counter[int]:
@@ -331,7 +336,8 @@ class Account:
         host = urlsplit(url).hostname or ""
         failure = self._ledger.latest_failures[self.endpoint.pk]
         failed_at = self.endpoint.state.last_failure_at
-        return self._ledger.explainer.explain(failure, failed_at, possessive=possessive, host=host, url=url)
+        cause = self._ledger.explainer.explain(failure, failed_at, possessive=possessive, host=host, url=url)
+        return self._ledger.signature_advisor.advise(cause, self.endpoint, failure.request)
 
     @property
     def reason(self) -> Reason | None:

@@ -2,14 +2,33 @@
 {
   const CONFIRMATION_MS = 3000;
 
+  // A request's body is indented or truncated for display, so `data-exact` holds its bytes in base64.
+  const readText = (block) => {
+    if (!block.dataset.exact) return block.textContent;
+    const bytes = Uint8Array.from(atob(block.dataset.exact), (character) => character.charCodeAt(0));
+    return new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+  };
+
   const copy = async (block) => {
+    const text = readText(block);
     try {
-      await navigator.clipboard.writeText(block.textContent);
+      await navigator.clipboard.writeText(text);
       return true;
     } catch {
       // The Clipboard API requires HTTPS, and in a frame it requires the embedding page's permission.
+      const setText = (event) => {
+        event.clipboardData.setData("text/plain", text);
+        event.preventDefault();
+      };
       getSelection().selectAllChildren(block);
-      return document.execCommand("copy");
+      document.addEventListener("copy", setText);
+      const isCopied = document.execCommand("copy");
+      document.removeEventListener("copy", setText);
+      if (!isCopied && block.dataset.exact) {
+        block.textContent = text;
+        getSelection().selectAllChildren(block);
+      }
+      return isCopied;
     }
   };
 

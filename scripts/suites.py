@@ -133,6 +133,11 @@ GUARDS = (
     "tests/e2e/test_sqlite.py::*",
     # The wheel, and the README's steps in a new project.
     "tests/structure/test_wheel.py::*",
+    # The portal's handlers in the frameworks that need no further toolchain.
+    *(
+        f"tests/customers/verification/test_handlers.py::*{framework}*"
+        for framework in ("Django", "Flask", "FastAPI", "Express")
+    ),
     # A journey through the admin, and one through the portal.
     "tests/browser/test_journey.py::*",
     "tests/browser/test_portal.py::test_customer_sets_up_and_troubleshoots_an_endpoint",

@@ -19,8 +19,19 @@ HOWTO = Path(__file__).parents[2] / "docs" / "howto"
 TEMPLATES = Path(__file__).parents[2] / "webhooks_app" / "templates" / "webhooks_app" / "verification"
 
 
+def test_first_samples_are_those_of_the_portal():
+    """`tests/customers/verification` runs these templates."""
+    section = (HOWTO / "receive.md").read_text("utf-8").partition("\n## ")[0]
+    shown = [(TEMPLATES / name).read_text("utf-8") for name in ("v1.py.txt", "handlers/django.txt")]
+    assert re.findall(r"(?s)```python\n(.*?)```", section) == shown
+    linked = {(HOWTO / path).resolve() for path in re.findall(r"\]\((\S+\.txt)\)", section)}
+    assert linked == {*TEMPLATES.glob("v1.*"), *TEMPLATES.glob("handlers/*")}
+    # A reader copies these files as they are.
+    assert [path for path in linked if re.search("{[{%#]", path.read_text("utf-8"))] == []
+
+
 def test_public_key_samples_are_those_of_the_portal():
-    """`tests/customers/test_verification_samples.py` runs these templates."""
+    """`tests/customers/verification/test_functions.py` runs these templates."""
     section = (HOWTO / "receive.md").read_text("utf-8").partition("## With a public key")[2]
     assert re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0] == (TEMPLATES / "v1a.py.txt").read_text(
         "utf-8"

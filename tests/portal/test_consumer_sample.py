@@ -128,6 +128,14 @@ def test_every_format(consumers, name):
     assert event == {"text": "Zoë".encode(), "binary": b"\xff\x00"}.get(name) or isinstance(event, dict)
 
 
+def test_plain_text_secret(consumers):
+    consumers.create_endpoint(signing=["sha256", "v1"], secret="a plain secret, ü")
+    consumers.secret = "a plain secret, ü"
+    send(1)
+    consumers.start()
+    wait_for_deliveries(1)
+
+
 def test_other_signature_scheme(consumers):
     consumers.create_endpoint(signing=["v1a"])
     send(1)

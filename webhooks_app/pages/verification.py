@@ -1,4 +1,4 @@
-"""Code samples that verify the signature of a request."""
+"""Code samples that verify the signature of a request, and the handlers that call them."""
 
 import re
 from collections.abc import Iterable
@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from django.template import TemplateDoesNotExist
-from django.template.loader import select_template
+from django.template.loader import render_to_string, select_template
 from django.utils.translation import gettext
 
 from .. import conf
@@ -19,28 +19,99 @@ _EXTENSIONS_BY_LANGUAGE: Final = {
     "PHP": "php",
     "Go": "go",
     "Java": "java",
+    "C#": "cs",
 }
 # A template's first line can be a comment such as `# Install: pip install cryptography`.
 _INSTALL_COMMENT: Final = re.compile(r"(?:#|//) Install: (.+)\n")
+# The next line can name the sample's file. Only such a sample promises the function that the handlers call.
+_FILE_COMMENT: Final = re.compile(r"(?:#|//) File: (.+)\n")
+# In a handler's template, each of these comments starts a new file, or lines to add to an existing one.
+_BLOCK_COMMENT: Final = re.compile(r"^(?:#|//) (File|Add to): (.+)\n", re.MULTILINE)
 # Maps a scheme to another scheme whose templates it uses if it has none of its own.
 _SHARED_TEMPLATES: Final = {"rfc9421-es256": "rfc9421", "svix": "v1"}
 
 
+class Framework(NamedTuple):
+    """A web framework. `key` names its handler's template, and `path` is where that receives requests."""
+
+    key: str
+    name: str
+    language: str
+    path: str = "/webhooks"
+
+
+FRAMEWORKS: Final = (
+    Framework("django", "Django", "Python"),
+    Framework("flask", "Flask", "Python"),
+    Framework("fastapi", "FastAPI", "Python"),
+    Framework("express", "Express", "JavaScript"),
+    Framework("nextjs", "Next.js", "JavaScript"),
+    Framework("go", "Go", "Go"),
+    Framework("spring-boot", "Spring Boot", "Java"),
+    Framework("php", "PHP", "PHP", "/webhooks.php"),
+    Framework("rails", "Rails", "Ruby"),
+    Framework("aspnet-core", "ASP.NET Core", "C#"),
+)
+
+
 class Sample(NamedTuple):
-    """A code sample, and the command that installs its dependencies if it has any."""
+    """A code sample, with the command that installs its dependencies and its file's name, if it has them."""
 
     code: str
     install_command: str = ""
+    file: str = ""
 
 
-def build_samples(schemes: Iterable[str], *, has_batches: bool = False) -> dict[str, dict[str, Sample]]:
-    """Return the code samples for signature schemes, as `{scheme label: {programming language: sample}}`.
+class Block(NamedTuple):
+    """A part of a handler: a new file, or lines to add to an existing one."""
+
+    file: str
+    code: str
+    is_addition: bool
+
+
+class Stack(NamedTuple):
+    """Everything that a receiver in one framework needs.
+
+    Attributes:
+        functions: The sample for each scheme's label, or None if the language has none.
+        handler: Empty if no sample has the function that the handler calls.
+    """
+
+    framework: Framework
+    functions: dict[str, Sample | None]
+    handler: list[Block]
+    batch: Sample | None
+
+
+class Samples(dict[str, dict[str, Sample]]):
+    """The samples as `{label: {programming language: sample}}`, which projects' copied templates read.
+
+    Attributes:
+        stacks: The same samples by framework, with the handlers.
+    """
+
+    stacks: list[Stack]
+
+
+def build_samples(schemes: Iterable[str], *, has_batches: bool = False) -> Samples:
+    """Return the code samples for signature schemes.
 
     `has_batches` adds the samples that handle an array of events.
     """
-    samples = {get_scheme_label(scheme): _render_snippets(scheme) for scheme in schemes}
+    by_scheme = {get_scheme_label(scheme): _render_snippets(scheme) for scheme in schemes}
+    batches = _render_snippets("batch") if has_batches else {}
+    samples = Samples(by_scheme)
     if has_batches:
-        samples[gettext("Batches")] = _render_snippets("batch")
+        samples[gettext("Batches")] = batches
+    samples.stacks = []
+    for framework in FRAMEWORKS:
+        functions = {label: snippets.get(framework.language) for label, snippets in by_scheme.items()}
+        batch = batches.get(framework.language)
+        if batch or any(functions.values()):
+            has_handler = any(sample and sample.file for sample in functions.values())
+            handler = _render_handler(framework) if has_handler else []
+            samples.stacks.append(Stack(framework, functions, handler, batch))
     return samples
 
 
@@ -53,7 +124,22 @@ def _render_snippets(scheme: str) -> dict[str, Sample]:
             template = select_template(
                 [f"webhooks_app/verification/{name}.{extension}.txt" for name in names]
             )
-            code = template.render(context).strip()
-            match = _INSTALL_COMMENT.match(code)
-            snippets[language] = Sample(code[match.end() :].strip(), match[1]) if match else Sample(code)
+            install_command, code = _split_comment(_INSTALL_COMMENT, template.render(context).strip())
+            file, code = _split_comment(_FILE_COMMENT, code)
+            snippets[language] = Sample(code, install_command, file)
     return snippets
+
+
+def _split_comment(comment: re.Pattern[str], code: str) -> tuple[str, str]:
+    """Return the value of a comment at the start of the code, and the remaining code."""
+    match = comment.match(code)
+    return (match[1].strip(), code[match.end() :].strip()) if match else ("", code)
+
+
+def _render_handler(framework: Framework) -> list[Block]:
+    text = render_to_string(f"webhooks_app/verification/handlers/{framework.key}.txt")
+    _, *parts = _BLOCK_COMMENT.split(text)
+    return [
+        Block(file.strip(), code.strip(), is_addition=kind == "Add to")
+        for kind, file, code in zip(parts[0::3], parts[1::3], parts[2::3], strict=True)
+    ]

@@ -7,10 +7,11 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.visible import visible_endpoints
+from ..actions.access.visible import get_endpoint_without_state, visible_endpoints
 from ..core.formats.chat import CHAT_FORMATS
 from ..core.retries.policies import DAY
 from ..destinations.kinds import HTTPS
+from ..exceptions import NotFound
 from ..models import Endpoint
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
@@ -24,33 +25,55 @@ MAX_ENDPOINTS_LISTED: Final = 50
 
 @customer_view
 def security(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Show how to verify signatures and respond to requests, and list the source IP addresses."""
-    with_public_key = (
-        visible_endpoints(actor)
-        .only(*texts.ENDPOINT_NAME_FIELDS)
-        .filter(secrets__public_key__isnull=False, secrets__expires_at=None)
+    """Show how to verify signatures and respond to requests, and list the source IP addresses.
+
+    The parameter `endpoint` limits the code and the public keys to those of one endpoint.
+    """
+    selected = _find_endpoint(actor, request.GET.get("endpoint", ""))
+    endpoints = visible_endpoints(actor).filter(pk=selected.pk) if selected else visible_endpoints(actor)
+    with_public_key = endpoints.only(*texts.ENDPOINT_NAME_FIELDS).filter(
+        secrets__public_key__isnull=False, secrets__expires_at=None
     )
     public_key_rows = with_public_key.annotate(key=F("secrets__public_key")).order_by("-pk")[
         :MAX_ENDPOINTS_LISTED
     ]
     mark_namesakes(public_key_rows)
-    with_current_secret = visible_endpoints(actor).filter(
-        secrets__scheme__isnull=False, secrets__expires_at=None
-    )
+    with_current_secret = endpoints.filter(secrets__scheme__isnull=False, secrets__expires_at=None)
     # A secret's `scheme` field can list several schemes, separated by spaces.
     schemes_in_use = " ".join(
         with_current_secret.order_by().values_list("secrets__scheme", flat=True).distinct()
     ).split()
-    has_batches = visible_endpoints(actor).filter(batch__isnull=False).exists()
+    has_batches = endpoints.filter(batch__isnull=False).exists()
     default_schemes = conf.policies()[conf.current().DEFAULT_POLICY].default_signing
+    samples = build_samples(sorted(set(schemes_in_use)) or default_schemes, has_batches=has_batches)
     return render(
         request,
         "security",
-        samples=build_samples(sorted(set(schemes_in_use)) or default_schemes, has_batches=has_batches),
+        samples=samples,
+        selected_id=selected.public_id if selected else "",
+        endpoint_choices=_list_endpoint_choices(actor, selected) if selected or len(samples) > 1 else [],
         addresses=conf.current().SOURCE_ADDRESSES,
         keys=[(texts.get_endpoint_names(row).label, row.key) for row in public_key_rows],
         response_rules=_group_response_rules(actor),
     )
+
+
+def _find_endpoint(actor: Actor, public_id: str) -> Endpoint | None:
+    try:
+        return get_endpoint_without_state(actor, public_id)
+    except NotFound:
+        return None
+
+
+def _list_endpoint_choices(actor: Actor, selected: Endpoint | None) -> list[tuple[str, str]]:
+    """Return the IDs and names of the newest endpoints, and of the selected one."""
+    rows = list(
+        visible_endpoints(actor).only(*texts.ENDPOINT_NAME_FIELDS).order_by("-pk")[:MAX_ENDPOINTS_LISTED]
+    )
+    if selected and selected not in rows:
+        rows.append(selected)
+    mark_namesakes(rows)
+    return [(row.public_id, texts.get_endpoint_names(row).label) for row in rows]
 
 
 def _group_response_rules(actor: Actor) -> dict[tuple[str, ...], list[str]]:

@@ -15,7 +15,6 @@ TOGETHER = (
     "tests/structure/test_wheel.py",
     "tests/structure/test_image.py",
     "tests/project/test_demo.py",
-    "tests/customers/test_verification_samples.py",
     "tests/tasks/test_without_broker.py",
     "tests/compat/",
     "tests/connect/test_grid.py",

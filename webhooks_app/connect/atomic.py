@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from django.core.signals import setting_changed
-from django.db import transaction
 from django.dispatch import receiver
 
 from .. import events
 from . import changes
 from .history import defers_every_transaction, is_in_transaction
+from .internals.transactions import Atomic, get_blocks, get_connection, is_opened_by_test_case
 from .overrides import is_storing_related_rows
 
 # An attribute of the wrapper. `wraps()` copies it to the wrappers that other packages add later.
@@ -36,11 +36,10 @@ _blocks: WeakKeyDictionary[Any, _Block] = WeakKeyDictionary()
 
 def install() -> None:
     """Wrap `Atomic` if the setting is on, unless that has been done."""
-    atomic: Any = transaction.Atomic
-    if not defers_every_transaction() or hasattr(atomic.__enter__, _MARK):
+    if not defers_every_transaction() or hasattr(Atomic.__enter__, _MARK):
         return
-    atomic.__enter__ = _wrap_enter(atomic.__enter__)
-    atomic.__exit__ = _wrap_exit(atomic.__exit__)
+    Atomic.__enter__ = _wrap_enter(Atomic.__enter__)
+    Atomic.__exit__ = _wrap_exit(Atomic.__exit__)
     events.before_emit.add(_flush_waiting)
 
 
@@ -53,12 +52,12 @@ def _install_for_test(*, setting: str, **_: object) -> None:
 def _wrap_enter(enter: Callable[[Any], None]) -> Callable[[Any], None]:
     @wraps(enter)
     def enter_and_defer(atomic: Any) -> None:
-        connection = transaction.get_connection(atomic.using)
-        is_outermost = not (atomic._from_testcase or is_in_transaction(connection.alias))
+        connection = get_connection(atomic)
+        is_outermost = not (is_opened_by_test_case(atomic) or is_in_transaction(connection.alias))
         enter(atomic)
         if is_outermost and defers_every_transaction():
             deferral = changes.start_deferring(connection.alias)
-            _blocks[connection] = _Block(len(connection.atomic_blocks), deferral)
+            _blocks[connection] = _Block(len(get_blocks(connection)), deferral)
 
     setattr(enter_and_defer, _MARK, True)
     return enter_and_defer
@@ -67,9 +66,9 @@ def _wrap_enter(enter: Callable[[Any], None]) -> Callable[[Any], None]:
 def _wrap_exit(leave: Callable[..., None]) -> Callable[..., None]:
     @wraps(leave)
     def record_and_leave(atomic: Any, exc_type: Any, exc_value: Any, traceback: Any) -> None:
-        connection = transaction.get_connection(atomic.using)
+        connection = get_connection(atomic)
         block = _blocks.get(connection)
-        if block is not None and block.depth == len(connection.atomic_blocks):
+        if block is not None and block.depth == len(get_blocks(connection)):
             del _blocks[connection]
             changes.stop_deferring(connection.alias)
             try:

@@ -13,6 +13,8 @@ from typing import Any, Final, cast
 from django.db.models import ForeignKey, Model
 from django.db.models.base import ModelState
 
+from .internals.models import PREFETCH_CACHE, get_relation_cache, set_relation_cache
+
 # The maximum number of loaded relations to follow. A loop that links each row to the previous one loads a
 # chain of any length.
 _MAX_RELATION_DEPTH: Final = 4
@@ -22,7 +24,7 @@ _MAX_VISITED_VALUES: Final = 200
 _DJANGO_STATE_ATTRIBUTES: Final = frozenset(dir(ModelState))
 # The attributes in which django-parler and django-modelcluster keep a substitute for a relation's rows.
 _PACKAGE_CACHES: Final = ("_translations_cache", "_cluster_related_objects")
-_CACHES: Final = ("_prefetched_objects_cache", *_PACKAGE_CACHES)
+_CACHES: Final = (PREFETCH_CACHE, *_PACKAGE_CACHES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,7 @@ class LoadedObject:
             return self.instance
         twin = _copy_instance(self.instance)
         twin._state = copy.copy(twin._state)
-        twin._state.fields_cache = twin._state.fields_cache | copies
+        set_relation_cache(twin, get_relation_cache(twin) | copies)
         if is_cleared:
             twin.pk = self.pk
         return twin
@@ -128,7 +130,7 @@ def _get_loaded_relations(instance: Model) -> dict[str, Model]:
     # A lazy object, such as `request.user`, returns methods that are bound to the real instance.
     return {
         name: cast("Any", loaded).get_deferred_fields.__self__
-        for name, loaded in instance._state.fields_cache.items()
+        for name, loaded in get_relation_cache(instance).items()
         if isinstance(loaded, Model)
     }
 

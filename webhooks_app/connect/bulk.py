@@ -9,6 +9,7 @@ from ..exceptions import ConfigurationError
 from . import changes
 from .bindings import CREATED, UPDATED, get_bindings, select_bindings
 from .instances import lock_row
+from .internals.models import get_chosen_database
 from .recording import Change
 
 
@@ -33,7 +34,7 @@ def emit_model_events(queryset: QuerySet[Any], action: str = UPDATED) -> None:
     )
     if not bindings:
         raise ConfigurationError(f'{model.__name__} is not connected to an event for "{action}".')
-    using = queryset._db or router.db_for_write(model)  # type: ignore[attr-defined]
+    using = get_chosen_database(queryset) or router.db_for_write(model)
     with transaction.atomic(using=using):
         for binding, _ in bindings:
             # Locking in a fixed order prevents deadlocks between two calls.

@@ -15,6 +15,8 @@ from .bindings import DELETED, Binding, get_bindings, get_watches
 from .deletions import take_deletion_snapshot
 from .history import is_abandoned
 from .instances import get_database
+from .internals.signals import run_last
+from .internals.transactions import get_blocks, wants_savepoint
 from .recording import Change, finish_deletions, is_being_deleted, record_deletion, start_deletion
 from .relations import RowWatch, get_concrete_model
 from .snapshots import Snapshot
@@ -29,8 +31,8 @@ _recorded_rows: WeakKeyDictionary[Any, set[Hashable]] = WeakKeyDictionary()
 
 def _is_sent_by_django(instance: Model, details: dict[str, Any]) -> bool:
     """Django sends a deletion signal with `origin`, in an atomic block that it opens without a savepoint."""
-    blocks = connections[get_database(instance, details)].atomic_blocks
-    return "origin" in details and bool(blocks) and not blocks[-1].savepoint
+    blocks = get_blocks(connections[get_database(instance, details)])
+    return "origin" in details and bool(blocks) and not wants_savepoint(blocks[-1])
 
 
 def _get_deletion_binding(instance: Model, details: dict[str, Any]) -> Binding | None:
@@ -82,7 +84,7 @@ def on_post_delete(sender: type[Model], instance: Model, **details: Any) -> None
 
 
 def on_related_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None:
-    hooks.run_last(post_delete, sender, on_related_post_delete)
+    run_last(post_delete, sender, on_related_post_delete)
     using = get_database(instance, details)
     watches = [
         (binding, watch)
@@ -122,7 +124,7 @@ def _omit_recorded(affected: list[Change], sender: type[Model], using: str) -> l
     """Django deletes all rows of a model before their first `post_delete`, so one event covers them all."""
     connection = connections[using]
     recorded = _recorded_rows.setdefault(connection, set())
-    call = connection.atomic_blocks[-1]  # Each `delete()` call opens a block of its own.
+    call = get_blocks(connection)[-1]  # Each `delete()` call opens a block of its own.
     keys = [(call, sender, change.binding, change.pk) for change in affected]
     remaining = [change for change, key in zip(affected, keys, strict=True) if key not in recorded]
     recorded.update(keys)

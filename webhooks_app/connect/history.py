@@ -14,26 +14,11 @@ from django.db import connections, transaction
 
 from .. import conf
 from ..db.broken_transactions import is_broken
+from .internals import transactions
 
 T = TypeVar("T")
 # The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
 _simulated: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
-
-
-class _EarlierSavepoints(set[str]):
-    """The savepoints whose rollback discards a callback: all that were created before it.
-
-    Django lists only those of atomic blocks. After a direct call of `savepoint_rollback()`, a waiting save
-    would then emit although it was undone, and an event that `emit()` has written early would be lost.
-    """
-
-    def __init__(self, connection: Any) -> None:
-        super().__init__(connection.savepoint_ids)
-        self._count: int = connection.savepoint_state
-
-    def __contains__(self, savepoint_id: object) -> bool:
-        number = str(savepoint_id).rpartition("_x")[2]
-        return int(number) <= self._count if number.isdecimal() else super().__contains__(savepoint_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,17 +26,15 @@ class _Marker:
     """A registered callback. The values that are added before the next savepoint share it."""
 
     callback: Callable[[], None]
-    # The position of the callback in `connection.run_on_commit`. The position never changes, because a
-    # rollback that removes an earlier callback also removes this one.
-    index: int
+    position: int
     savepoint_count: int
 
     def is_rolled_back(self, connection: Any) -> bool:
-        registered = connection.run_on_commit
-        return self.index >= len(registered) or registered[self.index][1] is not self.callback
+        return not transactions.has_callback(connection, self.position, self.callback)
 
     def is_current(self, connection: Any) -> bool:
-        return self.savepoint_count == connection.savepoint_state and not self.is_rolled_back(connection)
+        is_same_savepoint = self.savepoint_count == transactions.count_savepoints(connection)
+        return is_same_savepoint and not self.is_rolled_back(connection)
 
 
 @dataclass(slots=True)
@@ -73,10 +56,13 @@ class _State(Generic[T]):
             if not is_in_transaction(using):  # A test can run the callbacks before its block ends.
                 self.entries.clear()
 
-        self.marker = _Marker(release_values, len(connection.run_on_commit), connection.savepoint_state)
+        position = transactions.count_callbacks(connection)
+        self.marker = _Marker(release_values, position, transactions.count_savepoints(connection))
         connection.on_commit(release_values)
         if defers_every_transaction():
-            connection.run_on_commit[-1] = (_EarlierSavepoints(connection), *connection.run_on_commit[-1][1:])
+            # After a direct call of `savepoint_rollback()`, a waiting save would otherwise emit although it
+            # was undone, and an event that `emit()` has written early would be lost.
+            transactions.tie_last_callback_to_all_savepoints(connection)
         return self.marker
 
     def list_entries(self, connection: Any, key: Hashable) -> list[tuple[T, _Marker]]:
@@ -136,7 +122,9 @@ def is_abandoned(using: str) -> bool:
     savepoint, do not count: there, that exception is the only sign of the rollback.
     """
     connection = connections[using]
-    return is_broken(connection) and any(block.savepoint for block in connection.atomic_blocks)
+    return is_broken(connection) and any(
+        map(transactions.wants_savepoint, transactions.get_blocks(connection))
+    )
 
 
 @contextmanager
@@ -174,7 +162,7 @@ def _identify_outermost_block(connection: Any) -> object:
     """
     if connection in _simulated:
         return _simulated[connection]
-    for depth, block in enumerate(connection.atomic_blocks):
-        if not getattr(block, "_from_testcase", False):
-            return block, connection.savepoint_ids[:depth]
+    for depth, block in enumerate(transactions.get_blocks(connection)):
+        if not transactions.is_opened_by_test_case(block):
+            return block, transactions.list_savepoint_ids(connection, depth)
     return None

@@ -9,6 +9,7 @@ from django.db.models.signals import ModelSignal, class_prepared
 from django.dispatch import receiver
 
 from ..pipeline.emitting.sequences import with_subclasses
+from .internals.signals import list_receivers
 
 _listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
 _own_receivers: list[Callable[..., None]] = []
@@ -55,23 +56,6 @@ def wrap(model: type[Model], name: str, around: Callable[..., Any]) -> None:
     setattr(model, name, wrapper)
 
 
-def list_receivers(signal: ModelSignal, sender: type[Model]) -> list[Callable[..., Any]]:
-    """Return the receivers of a signal in the order in which Django calls them."""
-    synchronous, asynchronous = signal._live_receivers(sender)
-    return [*synchronous, *asynchronous]
-
-
 def has_other_receivers(signal: ModelSignal, sender: type[Model]) -> bool:
     """Return whether a signal also runs code that `listen()` has not connected, and that can write rows."""
     return any(function not in _own_receivers for function in list_receivers(signal, sender))
-
-
-def run_last(signal: ModelSignal, sender: type[Model], function: Callable[..., None]) -> None:
-    """Move a receiver behind the other synchronous ones, so that it sees what they write.
-
-    Disconnecting and connecting it instead would let another thread send the signal in between.
-    """
-    if function in signal._live_receivers(sender)[0][:-1]:
-        with signal.lock:
-            signal.receivers = sorted(signal.receivers, key=lambda entry: entry[0][0] == id(function))
-            signal.sender_receivers_cache.clear()

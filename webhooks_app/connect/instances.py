@@ -6,7 +6,7 @@ statement is compiled once where that gives the same result.
 
 from collections.abc import Collection
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any
 
 from django.apps import apps
 from django.db import connections, router
@@ -14,13 +14,7 @@ from django.db.models import Field, Manager, Model, QuerySet
 from django.db.models.expressions import RawSQL
 
 from ..db.routers import read_from
-
-
-class _Statement(NamedTuple):
-    """The SQL that reads a row by its primary key, and the expressions that it selects."""
-
-    sql: str
-    columns: list[Any]
+from .internals.models import Statement, compile_queryset
 
 
 def get_database(instance: Model, arguments: dict[str, Any]) -> str:
@@ -71,15 +65,14 @@ def _has_fixed_statement(model: type[Model]) -> bool:
 
 
 @cache
-def _compile_statement(model: Any, using: str) -> _Statement | None:
+def _compile_statement(model: Any, using: str) -> Statement | None:
     """Return None if the query has other parameters than the primary key."""
     rows: QuerySet[Model] = QuerySet(model).filter(pk=RawSQL("%s", [None])).order_by()
-    compiler = rows.query.get_compiler(using)
-    sql, parameters = compiler.as_sql()
-    return _Statement(sql, [column for column, *_ in compiler.select]) if len(parameters) == 1 else None
+    statement = compile_queryset(rows, using)
+    return statement if len(statement.parameters) == 1 else None
 
 
-def _run_statement(statement: _Statement, model: type[Model], pk: Any, using: str) -> Model | None:
+def _run_statement(statement: Statement, model: type[Model], pk: Any, using: str) -> Model | None:
     connection: Any = connections[using]
     with connection.cursor() as cursor:
         cursor.execute(statement.sql, [model._meta.pk.get_db_prep_value(pk, connection)])

@@ -6,11 +6,12 @@ from typing import Any, Final
 from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed
 
-from . import changes, hooks
+from . import changes
 from .affected import build_change, find_changes, prepare_changes, record_changes
 from .bindings import Binding, get_bindings, get_watches
 from .history import is_abandoned
 from .instances import get_database
+from .internals.signals import run_last
 from .recording import Change
 from .relations import LinkWatch
 
@@ -28,7 +29,7 @@ def mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
 
 
 def on_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:
-    hooks.run_last(m2m_changed, sender, on_m2m_changed)
+    run_last(m2m_changed, sender, on_m2m_changed)
     using = get_database(instance, details)
     state = vars(instance._state)
     other_pks = details["pk_set"]

@@ -16,6 +16,7 @@ from django.db.models import ForeignObject, Model, QuerySet
 
 from .attributes import Attributes, LoadedObject
 from .instances import load_row
+from .internals.models import get_relation_cache, set_relation_cache
 from .relations import get_concrete_model
 
 
@@ -33,7 +34,7 @@ class Substitute(Flag):
 
 
 class _LazyCache(dict[str, Any]):
-    """A replacement for `_state.fields_cache` that calls a function before an entry is first used."""
+    """A cache of related objects that calls a function before an entry is first used."""
 
     def __init__(self, entries: dict[str, Any], pending: dict[str, Callable[[], None]]) -> None:
         super().__init__(entries)
@@ -84,13 +85,11 @@ class Overlay:
         if self.is_deletion:
             _restore_deleted_keys(row, attributes)
         if attributes.related:
-            row._state.fields_cache = _LazyCache(
-                row._state.fields_cache,
-                {
-                    name: partial(self._fill_relation, row, name, loaded, related)
-                    for name, loaded in attributes.related.items()
-                },
-            )
+            pending: dict[str, Callable[[], None]] = {
+                name: partial(self._fill_relation, row, name, loaded, related)
+                for name, loaded in attributes.related.items()
+            }
+            set_relation_cache(row, _LazyCache(get_relation_cache(row), pending))
 
     def _fill_relation(self, row: Model, name: str, loaded: LoadedObject, related: Collection[str]) -> None:
         instance = loaded.get_instance_with_pk()
@@ -134,7 +133,7 @@ class Overlay:
         return Substitute.OTHER if belongs_to_row else Substitute.NONE
 
     def _set_related(self, row: Model, name: str, instance: Model) -> None:
-        row._state.fields_cache[name] = instance
+        get_relation_cache(row)[name] = instance
         self.is_used = True
 
 

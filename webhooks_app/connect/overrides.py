@@ -15,6 +15,7 @@ from django.db.models import Model
 
 from . import changes
 from .attributes import has_related_rows_in_memory
+from .internals.transactions import get_blocks
 
 
 class _Call(NamedTuple):
@@ -37,8 +38,7 @@ _calls: ContextVar[tuple[_Call, ...]] = ContextVar("webhooks_save_calls", defaul
 def track_override(instance: Model) -> Iterator[None]:
     """Mark an overridden `save()` as in progress."""
     depths = {
-        connection.alias: len(connection.atomic_blocks)
-        for connection in connections.all(initialized_only=True)
+        connection.alias: len(get_blocks(connection)) for connection in connections.all(initialized_only=True)
     }
     with ExitStack() as stack:
         token = _calls.set((*_calls.get(), _Call(instance, depths, stack)))
@@ -52,7 +52,7 @@ def defer_until_save_returns(instance: Model, using: str) -> None:
     """If `instance` has related rows in memory, run the rest of its `save()` like `defer_model_events()`."""
     for call in _calls.get():
         # A block that `save()` has opened itself would end before ours.
-        is_same_block = call.depths.get(using, 0) == len(connections[using].atomic_blocks)
+        is_same_block = call.depths.get(using, 0) == len(get_blocks(connections[using]))
         if call.instance is instance and is_same_block and has_related_rows_in_memory(instance):
             call.stack.enter_context(changes.ensure_transaction(using))
             call.stack.enter_context(changes.defer(using))

@@ -11,6 +11,7 @@ from django.db.models.signals import m2m_changed, post_delete, post_save, pre_de
 from . import hooks
 from .bindings import CREATED, UPDATED, Binding
 from .deletion_receivers import on_post_delete, on_pre_delete, on_related_post_delete, on_related_pre_delete
+from .internals.models import DO_UPDATE, SAVE_TABLE
 from .link_receivers import mark_fixture, on_m2m_changed
 from .related_saves import around_update
 from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
@@ -24,7 +25,7 @@ def watch_model(binding: Binding) -> None:
     hooks.listen(get_concrete_model(binding.model), post_delete, on_post_delete)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
         _wrap_saves(binding.model)
-        hooks.wrap(binding.model, "_save_table", around_table_write)
+        hooks.wrap(binding.model, SAVE_TABLE, around_table_write)
         hooks.listen(binding.model, post_save, on_post_save)
 
 
@@ -40,7 +41,7 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
         if watch.includes_saves:
             _wrap_saves(watch.model)
         if isinstance(watch, RowWatch) and watch.keys:
-            hooks.wrap(watch.model, "_do_update", around_update)
+            hooks.wrap(watch.model, DO_UPDATE, around_update)
         if watch.model._meta.auto_created:
             # Admin inlines delete these links directly, and Django sends no signals for them.
             hooks.wrap(watch.model, "delete", around_write)

@@ -29,6 +29,7 @@ from .affected import (
 from .bindings import UPDATED, Binding
 from .history import defers_every_transaction, finally_unless_rolled_back
 from .instances import read_fields
+from .internals.models import parse_updated_values
 from .recording import Change
 from .relations import RowWatch, Watch, get_concrete_model
 
@@ -191,7 +192,7 @@ def around_update(
     model: type[Model], instance: Model, update: Callable[..., Any], /, *args: Any, **kwargs: Any
 ) -> Any:
     """Wrap `_do_update()`, which gets the values that `pre_save` receivers and fields have decided on."""
-    values = {key: value for key, _, value in (kwargs["values"] if "values" in kwargs else args[3])}
+    values = parse_updated_values(args, kwargs)
     for write in _writes_in_progress.get():
         if write.instance is instance:
             write.expect_update(values)

@@ -11,10 +11,12 @@ from django.db import router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
 
-from . import changes, hooks
+from . import changes
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
 from .history import defers_every_transaction, finally_unless_rolled_back, is_abandoned, is_in_transaction
 from .instances import lock_row
+from .internals.models import parse_table_write
+from .internals.signals import list_receivers
 from .recording import Change, record_change
 from .relations import can_outlive_related_rows, get_concrete_model
 from .schemas import get_schema
@@ -110,16 +112,15 @@ def around_table_write(
     model: type[Model], instance: Model, write: Callable[..., bool], *args: Any, **kwargs: Any
 ) -> bool:
     """Queue a save as soon as its last table is written. A `post_save` receiver could not be the first."""
-    is_raw = args[0] if args else kwargs.get("raw")
+    is_raw, table, using = parse_table_write(args, kwargs)
     if is_raw and defers_every_transaction():
-        _flush_before_raw_save(model, instance, kwargs.get("using") or args[4])
+        _flush_before_raw_save(model, instance, using)
     was_updated = write(*args, **kwargs)
     save = _find_save(instance)
     if save is None or is_raw or not (bindings := get_own_bindings(model, instance)):
         return was_updated
-    if on_post_save not in hooks.list_receivers(post_save, type(instance)):
+    if on_post_save not in list_receivers(post_save, type(instance)):
         return was_updated  # The project has muted the signal, as test factories do.
-    table = kwargs.get("cls") or args[1]
     save.actions[table] = UPDATED if was_updated else CREATED
     if table is not get_concrete_model(type(instance)):
         return was_updated
@@ -153,7 +154,7 @@ def _is_undisturbed(save: _Save) -> bool:
     Such a save bypasses the queue, which holds on to each instance until the transaction ends.
     """
     return (
-        hooks.list_receivers(post_save, type(save.instance)) == [on_post_save]
+        list_receivers(post_save, type(save.instance)) == [on_post_save]
         and len(_saves_in_progress.get()) == 1
         and not save.postponed
         and not changes.is_deferring(save.using)
@@ -178,7 +179,7 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
         return
     for change in save.unqueued:
         record_change(change, save.using)
-    is_recorded = hooks.list_receivers(post_save, type(instance))[-1:] == [on_post_save]
+    is_recorded = list_receivers(post_save, type(instance))[-1:] == [on_post_save]
     for change in save.queued:
         _load_tenant_if_deferred(change.binding, instance, save.using)
         change.capture_attributes()

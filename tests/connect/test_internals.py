@@ -3,16 +3,22 @@
 import re
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import sentry_sdk
 from django.db import connection, transaction
 from django.db.models import F, Model
-from django.db.models.signals import ModelSignal, m2m_changed, post_delete
+from django.db.models.signals import ModelSignal, m2m_changed, post_delete, post_save
+from django.dispatch import Signal
 from django.test import TestCase
+from sentry_sdk.integrations.django import DjangoIntegration
+from sentry_sdk.integrations.django.signals_handlers import patch_signals
 
 from noxfile import VERSIONS
+from tests.support.connect.model_events import connect, events
 from tests.support.connect.models import Gift, Invoice, Line, Order, Tag
-from webhooks_app import connect
+from webhooks_app.connect import internals
 from webhooks_app.connect.internals import NEWEST_TESTED_DJANGO, models, signals, transactions
 
 
@@ -54,7 +60,7 @@ def test_no_other_module_uses_these_members():
         r"\.(run_on_commit|savepoint(_ids|_state)?|atomic_blocks|_from_testcase|_live_receivers|receivers\b"
         r"|fields_cache|_db|get_compiler)\b(?! import)|\bargs\["
     )
-    paths = Path(connect.__file__).parent.glob("*.py")
+    paths = Path(internals.__file__).parents[1].glob("*.py")
     assert [path.name for path in paths if members.search(path.read_text())] == []
 
 
@@ -220,3 +226,15 @@ def test_compiled_queryset_selects_the_concrete_fields_in_order(tables):
         cursor.execute(statement.sql, statement.parameters)
         assert cursor.fetchall() == [(tag.pk, "new")]
     assert [column.target for column in statement.columns] == list(Tag._meta.concrete_fields)
+
+
+def test_receivers_are_recognized_inside_the_wrappers_of_sentry(tables, listen, monkeypatch):
+    """Otherwise, a save would not notice what a later receiver writes."""
+    monkeypatch.setattr(Signal, "_live_receivers", Signal._live_receivers)
+    integrations = {DjangoIntegration: DjangoIntegration()}
+    monkeypatch.setattr(sentry_sdk, "get_client", lambda: SimpleNamespace(get_integration=integrations.get))
+    patch_signals()
+    connect(lambda order: order.name)
+    listen(post_save, Order, lambda **_: Order.objects.update(name="numbered"), last=True)
+    Order.objects.create(name="new")
+    assert events() == [("created", "numbered")]

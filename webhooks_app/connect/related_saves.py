@@ -31,7 +31,7 @@ from .history import defers_every_transaction, finally_unless_rolled_back
 from .instances import read_fields
 from .internals.models import parse_updated_values
 from .recording import Change
-from .relations import RowWatch, Watch, get_concrete_model
+from .relations import RowWatch, Watch, get_concrete_model, get_loaded_key
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -117,7 +117,7 @@ class _RelatedWrite:
 
     def _find_destination(self, binding: Binding, watch: Watch) -> list[Change]:
         key = get_direct_key(binding, watch)
-        if key and is_exact_value(key, pk := getattr(self.instance, key.attname)):
+        if key and is_exact_value(key, pk := get_loaded_key(self.instance, key)):
             return [build_change(binding, watch, pk)]
         destination = watch.build_destination_filter(self.instance)
         return find_changes(binding, watch, destination, self.using) if destination else []

@@ -124,8 +124,13 @@ class LinkWatch:
 Watch = RowWatch | LinkWatch
 
 
+def get_loaded_key(instance: Model, foreign_key: Any) -> Any:
+    """Return None for a deferred key. A save does not write it, and the project can forbid loading it."""
+    return vars(instance).get(foreign_key.attname)
+
+
 def _build_parent_filter(prefix: str, foreign_key: Any, instance: Model) -> Q | None:
-    value = getattr(instance, foreign_key.attname)
+    value = get_loaded_key(instance, foreign_key)
     if value is None or hasattr(value, "resolve_expression"):
         return None
     return Q(**{f"{prefix}{foreign_key.target_field.name}": value})

@@ -52,6 +52,28 @@ def test_development_settings_have_no_effect_in_production(app):
         check_endpoint_url("http://a.bench:8443/x")
 
 
+@pytest.mark.parametrize("by_customer", [False, True])
+@pytest.mark.parametrize(
+    ("host", "is_enabled", "is_suggested"),
+    [
+        ("127.0.0.1", True, True),
+        ("127.0.0.2:8000", True, True),
+        ("[::1]:8000", True, True),
+        ("127.0.0.1", False, False),
+        ("192.0.2.1", True, False),
+        ("0x7f", True, False),
+    ],
+)
+def test_loopback_address_is_rejected_with_its_name(
+    app, settings, host, is_enabled, is_suggested, by_customer
+):
+    settings.DEBUG = True
+    app(DEV_RECEIVERS=is_enabled)
+    with pytest.raises(InvalidRequest, match="must be a name") as raised:
+        check_endpoint_url(f"https://{host}/in", by_customer=by_customer)
+    assert ("use localhost" in str(raised.value)) is is_suggested
+
+
 @pytest.mark.parametrize(
     "url", ["http://localhost:9000/in", "http://shop.localhost/", "https://localhost:8443/"]
 )

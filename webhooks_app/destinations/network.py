@@ -1,6 +1,7 @@
 """Build network options from the settings, and validate endpoint URLs at registration."""
 
 import logging
+from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from django.conf import settings as django_settings
@@ -75,7 +76,7 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
         raise InvalidRequest([(error.path, error.message)]) from None
     except Refused as error:
         seed_host = error.seed_host
-        hint = _format_setting_hint(error.setting)
+        hint = _format_setting_hint(error.setting) or _suggest_localhost(url, error)
         reason = f"{error.message}{hint}" if hint else error.message
         customer_message = (
             _NOT_PUBLIC
@@ -103,6 +104,18 @@ def _format_setting_hint(setting: str) -> str:
             f"; enable {setting} to allow receivers on this machine" if current().allows_insecure_urls else ""
         )
     return f"; see the {setting} setting" if setting else ""
+
+
+def _suggest_localhost(url: str, error: Refused) -> str:
+    """Return a hint for a loopback address, if DEV_RECEIVERS allows the same receiver by name."""
+    settings = current()
+    if error.rule != "R5" or not (settings.allows_insecure_urls and settings.DEV_RECEIVERS):
+        return ""
+    try:
+        is_loopback = ip_address(urlsplit(url).hostname or "").is_loopback
+    except ValueError:
+        return ""
+    return "; use localhost for a receiver on this machine" if is_loopback else ""
 
 
 def _format_customer_message(error: Refused, *, is_http: bool) -> str:

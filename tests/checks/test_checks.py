@@ -280,8 +280,8 @@ def test_unset_variable_is_reported() -> None:
 
 
 def test_reference_documents_exactly_the_existing_checks() -> None:
-    in_code = set(re.findall(r'"([EW]\d{3})"', SOURCE))
-    in_page = re.findall(r"^## ([EW]\d{3})$", PAGE.read_text(), re.MULTILINE)
+    in_code = set(re.findall(r'"([EWI]\d{3})"', SOURCE))
+    in_page = re.findall(r"^## ([EWI]\d{3})$", PAGE.read_text(), re.MULTILINE)
     assert sorted(in_code) == sorted(in_page)
 
 

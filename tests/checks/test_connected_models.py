@@ -1,5 +1,8 @@
 """Warnings about connected models whose events are missing or never end."""
 
+import re
+from types import SimpleNamespace
+
 import pydantic
 import pytest
 from django.db import connection, models
@@ -9,6 +12,7 @@ from rest_framework import serializers
 from tests.support.connect.fixtures import _reset_process_state
 from tests.support.connect.model_events import connect, events
 from webhooks_app.checks import check_settings
+from webhooks_app.connect import bindings
 
 __all__ = ["_reset_process_state"]
 
@@ -81,3 +85,56 @@ def test_warning_about_the_databases_deletions_is_true(model, transactional_db):
     finally:
         with connection.schema_editor() as editor:
             editor.delete_model(model)
+
+
+@pytest.fixture
+def shop(model):
+    """Models whose keys all have DB_CASCADE."""
+
+    def define(name, **fields):
+        return type(name, (models.Model,), {"__module__": "tests.testapp.models", **fields})
+
+    def key(target, name="+"):
+        return models.ForeignKey(target, models.DB_CASCADE, related_name=name)
+
+    product = define("Product")
+    sale = define("Sale", extras=models.ManyToManyField(product, through="Extra", related_name="+"))
+    extra = define("Extra", sale=key(sale), product=key(product), contact=key(model))
+    row = define("Row", sale=key(sale, "rows"), product=key(product))
+    return SimpleNamespace(Product=product, Sale=sale, Extra=extra, Row=row)
+
+
+@pytest.mark.parametrize(
+    ("options", "keys"),
+    [
+        ({"related": ["rows"]}, ["Row.product"]),
+        ({"related": ["rows__product"]}, []),
+        ({"related": ["rows__product__id"]}, []),
+        ({"related": ["rows"], "events": {"created": "created"}}, []),
+        ({"include_many_to_many": True}, ["Extra.contact"]),
+    ],
+)
+def test_related_rows_that_the_database_deletes(shop, options, keys):
+    connect(str, shop.Sale, **{"include_many_to_many": False, **options})
+    assert [re.search(r"through (\S+)", text)[1] for text in list_warnings("W023")] == keys
+
+
+@pytest.mark.skipif(not hasattr(models, "DB_CASCADE"), reason="Django 6.1 added DB_CASCADE")
+def test_hint_for_related_rows_makes_the_event_appear(shop, model, transactional_db):
+    connect(str, shop.Sale, related=["rows"], include_many_to_many=False)
+    [hint] = [message.hint for message in check_settings() if message.id == "webhooks_app.W023"]
+    bindings.registry.clear()
+    tables = [model, *vars(shop).values()]
+    with connection.schema_editor() as editor:
+        for table in tables:
+            editor.create_model(table)
+    try:
+        product = shop.Product.objects.create()
+        shop.Sale.objects.create().rows.create(product=product)
+        connect(lambda sale: sale.rows.count(), shop.Sale, related=["rows", hint.split('"')[1]])
+        product.delete()
+        assert events() == [("updated", 0)]
+    finally:
+        with connection.schema_editor() as editor:
+            for table in reversed(tables):
+                editor.delete_model(table)

@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 from django.contrib.auth.models import Group, User, update_last_login
@@ -16,9 +17,11 @@ from rest_framework import serializers as drf
 
 from tests.support.connect.model_events import connect, events
 from tests.support.manual import DOCS, read_examples
+from tests.support.pipeline.driving import in_threads
 from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app import defer_model_events, event_types
 from webhooks_app.exceptions import InvalidEvent
+from webhooks_app.models import OutboxEntry
 
 PROGRAM = """
 import json, sys, django
@@ -133,6 +136,41 @@ def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, de
     request.addfinalizer(lambda: post_save.disconnect(example.emit_raw_save, shop.Order))
     assert save_raw("open") == [("order.created", "open")]
     assert save_raw("paid") == [("order.updated", "open"), ("order.updated", "paid")]
+
+
+def test_task_finds_its_row_from_another_connection(
+    connected, run_example, shop, customer, monkeypatch, request
+):
+    found = []
+
+    def delay(pk):
+        found.extend(in_threads(shop.Order.objects.filter(pk=pk).exists))
+
+    tasks = SimpleNamespace(send_confirmation=SimpleNamespace(delay=delay))
+    monkeypatch.setitem(sys.modules, "shop.tasks", tasks)
+    example = run_example("howto/model-events.md", "def confirm_order")
+    request.addfinalizer(lambda: post_save.disconnect(example.confirm_order, shop.Order))
+    shop.Order.objects.create(customer=customer)
+    assert found == [True]
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize("related", [[], ["order__customer_id"]])
+def test_rows_follow_their_parent_to_a_new_tenant_if_related_has_the_path(
+    shop, customer, settings, related, is_deferred
+):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": is_deferred}
+    order = shop.Order.objects.create(customer=customer)
+    for sku in ("pen", "ink"):
+        order.lines.create(sku=sku)
+    connect(
+        lambda line: line.sku, shop.Line, tenant="order.customer_id", related=related, only_if_changed=True
+    )
+    order.save()
+    order.customer = User.objects.create_user("successor")
+    order.save()
+    assert events() == ([("updated", "pen"), ("updated", "ink")] if related else [])
+    assert not OutboxEntry.objects.exclude(tenant_id=order.customer_id).exists()
 
 
 def test_receiver_with_its_own_block_keeps_the_row(connected, run_example, shop, customer, deliver, request):

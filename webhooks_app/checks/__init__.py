@@ -12,7 +12,7 @@ from django.core.checks import CheckMessage, register
 
 from .. import conf
 from ..scrubbing import protect_error_reports
-from . import connected_models, databases, integrations, network, urls, values, workers
+from . import connected_deployment, connected_models, databases, integrations, network, urls, values, workers
 from .messages import build_message
 
 TAG = "webhooks"
@@ -44,6 +44,11 @@ def check_settings(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> 
 
 @register(TAG, deploy=True)
 def check_deployment(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[CheckMessage]:
-    """Report settings that are meant for development and tests."""
+    """Report settings that are meant for development and tests, and the effects of connected models."""
     settings = conf.load()[0]
-    return [*network.check_testing_mode(settings), *workers.check_inline_queue(settings)]
+    return [
+        *network.check_testing_mode(settings),
+        *workers.check_inline_queue(settings),
+        *connected_deployment.check_receivers(),
+        *connected_deployment.check_django_version(),
+    ]

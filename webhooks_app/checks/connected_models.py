@@ -1,7 +1,7 @@
 """Checks of the arguments of `connect_model()` that need the URLconf and all models."""
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from django.core.checks import CheckMessage
 from django.core.exceptions import ImproperlyConfigured
@@ -28,6 +28,7 @@ def check_connected_models(settings: conf.Settings) -> Iterator[CheckMessage]:
             ("W018", _check_serializer),
             ("W022", _check_auto_now),
             ("W023", _check_database_cascades),
+            ("W023", _check_related_cascades),
         ):
             for problem, hint in find_problems(binding, settings):
                 yield build_message(check_id, f"connect_model({binding.model._meta.label}): {problem}", hint)
@@ -112,16 +113,46 @@ def _list_serialized_attributes(binding: "Binding") -> set[str]:
 
 
 def _check_database_cascades(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
-    cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 added it.
-    if cascade is None or "deleted" not in binding.events:
+    if "deleted" not in binding.events:
         return
-    for field in binding.model._meta.concrete_fields:
-        if getattr(field.remote_field, "on_delete", None) is cascade:
-            yield (
-                f"a row that is deleted through {binding.model.__name__}.{field.name} emits no event, "
-                "because DB_CASCADE sends no signals.",
-                "Use CASCADE, or delete these rows with delete() first.",
-            )
+    for key in _list_cascading_keys(binding.model):
+        yield (
+            f"a row that is deleted through {binding.model.__name__}.{key.name} emits no event, "
+            "because DB_CASCADE sends no signals.",
+            "Use CASCADE, or delete these rows with delete() first.",
+        )
+
+
+def _check_related_cascades(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+    """Report a key through which a related row disappears, unless the deletion of its target is detected."""
+    from ..connect.relations import LinkWatch, RowWatch
+
+    if not binding.reacts_to("updated"):
+        return
+    watched_prefixes = {watch.prefix for watch in binding.watches if isinstance(watch, RowWatch)}
+    hints = {}
+    for watch in binding.watches:
+        for key in _list_cascading_keys(watch.model):
+            name = f"{watch.model.__name__}.{key.name}"
+            if isinstance(watch, LinkWatch):
+                if watch.is_django_field and key.name not in watch.foreign_key_names:
+                    hints[name] = "Use CASCADE, or delete these rows with delete() first."
+            elif key is not watch.foreign_key and f"{watch.prefix}{key.name}__" not in watched_prefixes:
+                path = watch.path or watch.prefix.removesuffix("__")
+                path += f"__{key.name}__{key.related_model._meta.pk.attname}"
+                hints.setdefault(name, f'Use CASCADE, or add "{path}" to related.')
+    for name, hint in hints.items():
+        yield (
+            f"a related row that is deleted through {name} emits no update, because DB_CASCADE sends no "
+            "signals.",
+            hint,
+        )
+
+
+def _list_cascading_keys(model: type[models.Model]) -> list[Any]:
+    cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 added it.
+    keys = [field for field in model._meta.concrete_fields if isinstance(field, models.ForeignKey)]
+    return [key for key in keys if key.remote_field.on_delete is cascade]
 
 
 CHECKS = (check_connected_models,)

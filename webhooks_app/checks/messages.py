@@ -1,9 +1,10 @@
 """Construction of system check messages."""
 
-from django.core.checks import CheckMessage, Error, Warning
+from django.core.checks import CheckMessage, Error, Info, Warning
+
+_LEVELS = {"E": Error, "W": Warning, "I": Info}
 
 
 def build_message(short_id: str, text: str, hint: str) -> CheckMessage:
-    """Return an error if `short_id` starts with E, and otherwise a warning."""
-    level = Error if short_id.startswith("E") else Warning
-    return level(text, hint=hint, id=f"webhooks_app.{short_id}")
+    """Return a message at the level that the first letter of `short_id` stands for."""
+    return _LEVELS[short_id[0]](text, hint=hint, id=f"webhooks_app.{short_id}")

@@ -41,6 +41,7 @@ UNMEASURED = {
         "command webhooks_verify",
         "portal addresses",
         "portal enter",
+        "portal event_document",
     ),
     "Django adds this view to every model. It reads one row and Django's own log, or is forbidden.": (
         "admin *_history",

@@ -43,8 +43,8 @@ from ..db import transactions
 from ..destinations import https
 from ..destinations.base import Message
 from ..destinations.config import EndpointConfig, load_configs
+from ..destinations.published_types import publish_event_type
 from ..event_types import get_event_type, list_active_types
-from ..event_types.schemas import build_published_schema
 from ..exceptions import (
     ActionError,
     InvalidRequest,
@@ -122,9 +122,7 @@ def list_types(actor: Actor, params: Json) -> dict[str, Any]:
             "description": event_type.description and str(event_type.description),
             "delivery": ["webhook"],
             "inputSchema": ARGUMENTS_SCHEMA,
-            "payloadSchema": build_published_schema(event_type.schema, event_type.personal)
-            if event_type.schema
-            else {"type": "object"},
+            "payloadSchema": publish_event_type(event_type).sent_schema or {"type": "object"},
         }
         for event_type in list_active_types()
     ]

@@ -74,7 +74,7 @@ class EventType:
 
     @cached_property
     def published_schema(self) -> Schema:
-        """The schema as it is published, in which personal fields are optional. Empty without a schema."""
+        """The schema for the lock file, in which personal fields are optional. Empty without a schema."""
         return build_published_schema(self.schema, self.personal) if self.schema else {}
 
     @cached_property

@@ -5,6 +5,7 @@ import json
 import re
 import typing
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from django.utils.functional import Promise
@@ -33,15 +34,18 @@ class Validator(Protocol):
         """Yield the validation errors in the data."""
 
 
-def build_schema(name: str, source: Any) -> Schema | None:
+def build_schema(name: str, source: Any, *, exact_formats: bool = False) -> Schema | None:
     """Return the JSON Schema for a schema, dataclass, DRF serializer or pydantic model.
+
+    With `exact_formats`, a field has no `format` if its options show that its values do not satisfy it. That
+    is not the default, because lock files have those formats, and count their removal as a breaking change.
 
     Raise ConfigurationError for any other source, and for a reference to another document.
     """
     if source is None:
         return None
     is_dataclass = dataclasses.is_dataclass(typing.get_origin(source) or source)
-    built = _convert_source(name, source, is_dataclass=is_dataclass)
+    built = _convert_source(name, source, is_dataclass=is_dataclass, exact_formats=exact_formats)
     try:
         text = json.dumps(built, default=_encode_lazy_string)
     except (TypeError, ValueError) as error:
@@ -66,18 +70,26 @@ def build_schema(name: str, source: Any) -> Schema | None:
     return normalized if has_nullable else schema
 
 
-def _convert_source(name: str, source: Any, *, is_dataclass: bool) -> Schema:
+def _convert_source(name: str, source: Any, *, is_dataclass: bool, exact_formats: bool) -> Schema:
     if isinstance(source, Mapping):
         return dict(source)
     if is_dataclass:
         return build_dataclass_schema(type(source) if dataclasses.is_dataclass(type(source)) else source)
     if hasattr(source, "model_json_schema"):
-        options = {"by_alias": False} if (name, source) in types_without_aliases else {}
+        options: dict[str, Any] = {"by_alias": False} if (name, source) in types_without_aliases else {}
+        if exact_formats:
+            from .pydantic_formats import ExactFormats
+
+            # A model that overrides the method may not accept a generator.
+            with suppress(TypeError):
+                return dict(
+                    source.model_json_schema(mode="serialization", schema_generator=ExactFormats, **options)
+                )
         return dict(source.model_json_schema(mode="serialization", **options))
     if hasattr(source, "to_representation"):
         from .serializers import build_serializer_schema
 
-        return build_serializer_schema(source)
+        return build_serializer_schema(source, exact_formats=exact_formats)
     raise ConfigurationError(
         f"the schema of {name} must be a JSON Schema, a dataclass, a DRF serializer or a pydantic model"
     )
@@ -186,7 +198,7 @@ def inline_definitions(schema: Schema) -> dict[str, Any]:
 
 
 def build_published_schema(schema: Schema, personal: Sequence[str]) -> dict[str, Any]:
-    """Return the schema to publish. Personal fields are optional, because most endpoints do not get them."""
+    """Return the schema with optional personal fields, which most endpoints do not get."""
     return (
         inline_single_uses(make_optional(normalize(schema), personal))
         if personal

@@ -41,12 +41,14 @@ _DECIMAL_SCHEMA: Final = {"type": "string", "format": "decimal"}
 _EXAMPLE_DURATION: Final = timedelta(hours=1)
 
 
-def build_serializer_schema(source: Any, *, include_write_only: bool = False) -> Schema:
+def build_serializer_schema(
+    source: Any, *, include_write_only: bool = False, exact_formats: bool = False
+) -> Schema:
     """Return the schema of `.data` for a serializer class or instance.
 
     The schema can contain OpenAPI's `nullable` keyword, which the caller must convert to JSON Schema.
     """
-    inspector = _OutputSchema(include_write_only=include_write_only)
+    inspector = _OutputSchema(include_write_only=include_write_only, exact_formats=exact_formats)
     view = APIView()
     view.request = view.format_kwarg = None
     inspector.view = view
@@ -89,9 +91,10 @@ def _to_json_schema(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 class _OutputSchema(AutoSchema):
-    def __init__(self, *, include_write_only: bool) -> None:
+    def __init__(self, *, include_write_only: bool, exact_formats: bool) -> None:
         super().__init__()
         self.include_write_only = include_write_only
+        self.exact_formats = exact_formats
         self.registry, self.method, self.path = ComponentRegistry(), "GET", "/"
         self.names: dict[tuple[Any, ...], str] = {}
 
@@ -126,7 +129,12 @@ class _OutputSchema(AutoSchema):
         if (corrected := _get_corrected_schema(field)) is not None:
             return corrected | self._get_serializer_field_meta(field, direction)
         schema = super()._map_serializer_field(field, direction, bypass_extensions)
-        if (example := _build_field_example(field)) is not None:
+        example = _build_field_example(field)
+        # A field has an example if it has a format of its own. A file's URL can be relative.
+        has_other_format = isinstance(example, str) or isinstance(field, serializers.FileField)
+        if self.exact_formats and schema and (has_other_format or _can_be_blank(field)):
+            schema.pop("format", None)
+        if example is not None:
             return schema | {"examples": [to_serialized_value(example)]}
         return schema
 
@@ -292,12 +300,17 @@ def _can_be_omitted(field: Any) -> bool:
     return not steps or any(map(_is_nullable, steps[:-1]))
 
 
+def _can_be_blank(field: Any) -> bool:
+    steps = _follow_source(field)
+    is_blank = steps and getattr(steps[-1], "blank", False) and steps[-1].empty_strings_allowed
+    return bool(is_blank or getattr(field, "allow_blank", False))
+
+
 def _allow_empty_values(field: Any, schema: dict[str, Any]) -> dict[str, Any]:
     """Allow the None and "" that a model can hold, even if the serializer rejects them as input."""
     steps = _follow_source(field)
-    is_blank = steps and getattr(steps[-1], "blank", False) and steps[-1].empty_strings_allowed
     rejects_blank = schema.keys() & {"pattern", "minLength"} or "" not in schema.get("enum", [""])
-    if (is_blank or getattr(field, "allow_blank", False)) and rejects_blank:
+    if _can_be_blank(field) and rejects_blank:
         outer = {key: value for key, value in schema.items() if key in ANNOTATIONS}
         inner = {key: value for key, value in schema.items() if key not in ANNOTATIONS}
         schema = outer | {"anyOf": [inner, {"type": "string", "maxLength": 0}]}

@@ -10,8 +10,9 @@ from django.utils.translation import get_language
 
 from ..core.events.type_names import group_title, url_name
 from ..core.text.trimming import trim
+from ..destinations.published_types import publish_event_types
 from ..event_types import EventType
-from ..event_types.translation import translate_event_types
+from ..event_types.published import PublishedType
 from .event_schemas import data_schema, envelope_example
 from .schema_tables import field_rows, render_description
 
@@ -19,19 +20,19 @@ from .schema_tables import field_rows, render_description
 _MAX_LINES: Final = 3_000
 
 
-def search_event_types(types: Sequence[EventType], term: str, selected_name: str) -> list[EventType]:
+def search_event_types(types: Sequence[EventType], term: str, selected_name: str) -> list[PublishedType]:
     """Return the type named `selected_name`, or otherwise the types that contain `term`.
 
     The search covers names, titles and descriptions. The result is in the active language.
     """
-    types = translate_event_types(types, get_language())
+    published = publish_event_types(types, get_language())
     if selected_name:
-        return [each for each in types if each.name == selected_name]
+        return [each for each in published if each.name == selected_name]
     term = trim(term).lower()
-    return [each for each in types if term in f"{each.name} {each.title} {each.description}".lower()]
+    return [each for each in published if term in f"{each.name} {each.title} {each.description}".lower()]
 
 
-def group_event_types(types: Sequence[EventType]) -> Iterator[dict[str, Any]]:
+def group_event_types(types: Sequence[PublishedType]) -> Iterator[dict[str, Any]]:
     """Yield the types grouped by their first word, with fields and examples if those fit on one page."""
     running_line_counts = accumulate(
         len(each["rows"]) + each["example"].count("\n") for each in map(_build_details, types)
@@ -45,12 +46,12 @@ def group_event_types(types: Sequence[EventType]) -> Iterator[dict[str, Any]]:
         yield {"name": name, "types": members}
 
 
-def describe_event_type(event_type: EventType) -> dict[str, Any]:
+def describe_event_type(event_type: PublishedType) -> dict[str, Any]:
     """Return the catalog entry of an event type, including its fields and example."""
     return _build_summary(event_type) | _build_details(event_type)
 
 
-def _build_summary(event_type: EventType) -> dict[str, Any]:
+def _build_summary(event_type: PublishedType) -> dict[str, Any]:
     return {
         "type": event_type,
         "description": render_description(str(event_type.description)),
@@ -59,9 +60,15 @@ def _build_summary(event_type: EventType) -> dict[str, Any]:
 
 
 @cache
-def _build_details(event_type: EventType) -> dict[str, Any]:
+def _build_details(event_type: PublishedType) -> dict[str, Any]:
     if not event_type.is_registered:
         return {"rows": [], "example": ""}
     schema = data_schema(event_type)
     example = dumps(envelope_example(event_type), indent=2, ensure_ascii=False)
-    return {"rows": field_rows(schema, schema), "example": example}
+    rows = [row for row in field_rows(schema, schema) if not event_type.is_dropped(_get_path(row["name"]))]
+    return {"rows": rows, "example": example}
+
+
+def _get_path(row_name: str) -> str:
+    """Return the data path of a row, such as `lines.sku` for `lines[].sku`."""
+    return row_name.replace("[]", "").removeprefix(".")

@@ -6,11 +6,14 @@ events are the events about an endpoint that this app emits itself.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, count
 from typing import Any, Final
 
-from ..core.schemas.refs import Schema, embed, unique_name
+from ..core.formats.base import JSON
+from ..core.schemas.generators import adapt_to_generators
+from ..core.schemas.refs import Schema, embed, refer_to_component, unique_name
 from ..core.states import CANCELLED, UNDELIVERED_STATES
-from ..event_types import EventType
+from ..event_types.published import PublishedType
 
 _STRING: Final = {"type": "string"}
 _INTEGER: Final = {"type": "integer"}
@@ -24,56 +27,94 @@ HEADERS: Final = {
 # The OpenAPI tags of the project's event types and of the operational events.
 PAYLOADS_TAG: Final = "Event payloads"
 OPERATIONAL_TAG: Final = "Operational events"
+_REPLAY_NAME: Final = "EnvelopeReplay"
+REPLAY_COMPONENT: Final = {
+    _REPLAY_NAME: {
+        "type": "object",
+        "description": "Present if the event is a replay with a new ID.",
+        "required": ["original_event_id", "replayed_at"],
+        "properties": {
+            "original_event_id": _STRING,
+            "replayed_at": _DATE_TIME,
+            "request_id": {"type": ["string", "null"]},
+        },
+    }
+}
 _EXAMPLE_EVENT_ID: Final = "evt_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
 _EXAMPLE_WEBHOOK_DATA: Final = {"webhook_id": "whk_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"}
 
 
 def build_webhooks_section(
-    types: Iterable[EventType], components: dict[str, Any] | None = None
+    types: Iterable[PublishedType], components: dict[str, Any] | None = None
 ) -> dict[str, Any]:
-    """Return the OpenAPI path item of each event type. Add their shared definitions to `components`."""
-    schemas = envelope_schemas(types, {} if components is None else components)
-    return {event_type.name: {"post": _build_operation(event_type, schema)} for event_type, schema in schemas}
+    """Return the OpenAPI path item of each event type. Add the schemas that they refer to to `components`.
+
+    Each envelope is a component, because OpenAPI Generator mishandles nullable fields in an inline one.
+    """
+    components = {} if components is None else components
+    section = {}
+    for event_type, schema in envelope_schemas(types, components):
+        envelope = _add_envelope(event_type.name, schema, components)
+        section[event_type.name] = {"post": build_operation(event_type, {JSON: envelope})}
+    return section
 
 
-def data_schema(event_type: EventType) -> Schema:
+def _add_envelope(name: str, schema: Schema, components: dict[str, Any]) -> Schema:
+    """Add an envelope under the name that OpenAPI Generator gives an inline one, and return a reference.
+
+    Customers' code depends on the resulting class names, such as `OrderPaidPostRequest`.
+    """
+    base = re.sub("[^A-Za-z0-9]", "_", name) + "_post_request"
+    candidates = chain([base], (f"{base}_{number}" for number in count(1)))
+    component_name = next(candidate for candidate in candidates if candidate not in components)
+    components[component_name] = schema
+    return refer_to_component(component_name)
+
+
+def data_schema(event_type: PublishedType) -> Schema:
     """Return the normalized schema of an event type's data."""
-    return _OPERATIONAL_SCHEMAS.get(event_type.name) or event_type.published_schema
+    return _OPERATIONAL_SCHEMAS.get(event_type.name) or event_type.sent_schema or {}
+
+
+def include_operational_types(types: Iterable[PublishedType]) -> Iterable[PublishedType]:
+    """Return `types` and the operational types, which replace any that the project has registered too."""
+    return {event_type.name: event_type for event_type in (*types, *OPERATIONAL_TYPES)}.values()
 
 
 def envelope_schemas(
-    types: Iterable[EventType], components: dict[str, Any]
-) -> Iterator[tuple[EventType, Schema]]:
+    types: Iterable[PublishedType], components: dict[str, Any]
+) -> Iterator[tuple[PublishedType, Schema]]:
     """Yield `types` and the operational types, each with the schema of its envelope.
 
     The definitions that the schemas refer to are added to `components`.
     """
+    components.update(REPLAY_COMPONENT)
     prefixes: set[str] = set()
-    for event_type in (*types, *OPERATIONAL_TYPES):
+    for event_type in include_operational_types(types):
         # Code generators ignore case and punctuation, so order.paid and order-paid need distinct prefixes.
         prefix = unique_name(re.sub("[^a-z0-9]+", "_", event_type.name.lower()), prefixes)
         prefixes.add(prefix)
-        yield (
-            event_type,
-            _envelope_schema(event_type, embed(data_schema(event_type), f"EventData.{prefix}", components)),
-        )
+        schema = adapt_to_generators(data_schema(event_type), keeps_titles=True)
+        yield event_type, build_envelope_schema(event_type, embed(schema, f"EventData.{prefix}.", components))
 
 
-def _envelope_schema(event_type: EventType, data: Schema) -> dict[str, Any]:
-    properties: Mapping[str, Any] = {
+def build_envelope_schema(event_type: PublishedType, data: Schema) -> dict[str, Any]:
+    """Return the schema of an envelope, for a document whose components include `REPLAY_COMPONENT`."""
+    required: dict[str, Any] = {
         "id": _STRING,
         "type": {"const": event_type.name},
         "api_version": _STRING,
         "occurred_at": _DATE_TIME,
         "tenant_id": {"type": ["string", "null"]},
         "identity_id": {"type": ["string", "null"]},
-        "sequence": {"type": ["integer", "null"]},
+        "sequence": {"type": ["integer", "null"], "format": "int64"},
         "data": data,
     }
-    return {"type": "object", "required": list(properties), "properties": properties}
+    optional = {"replay": refer_to_component(_REPLAY_NAME)}
+    return {"type": "object", "required": list(required), "properties": required | optional}
 
 
-def envelope_example(event_type: EventType) -> dict[str, Any]:
+def envelope_example(event_type: PublishedType) -> dict[str, Any]:
     """Return an example envelope for an event type."""
     return {
         "id": _EXAMPLE_EVENT_ID,
@@ -83,12 +124,14 @@ def envelope_example(event_type: EventType) -> dict[str, Any]:
         "tenant_id": "42",
         "identity_id": None,
         "sequence": None,
-        "data": {} if event_type.example is None else event_type.example,
+        "data": {} if event_type.example is None else event_type.sent_example,
     }
 
 
-def _build_operation(event_type: EventType, schema: Schema) -> dict[str, Any]:
-    media = {"schema": schema, "example": envelope_example(event_type)}
+def build_operation(event_type: PublishedType, bodies: Mapping[str, Schema]) -> dict[str, Any]:
+    """Return the OpenAPI operation of a type. `bodies` has a schema for each media type, including JSON."""
+    content: dict[str, Any] = {media_type: {"schema": schema} for media_type, schema in bodies.items()}
+    content[JSON]["example"] = envelope_example(event_type)
     return {
         "tags": [OPERATIONAL_TAG if event_type in OPERATIONAL_TYPES else PAYLOADS_TAG],
         "summary": event_type.title or event_type.name,
@@ -97,10 +140,7 @@ def _build_operation(event_type: EventType, schema: Schema) -> dict[str, Any]:
             {"name": name, "in": "header", "required": True, "schema": _STRING, "description": text}
             for name, text in HEADERS.items()
         ],
-        "requestBody": {
-            "required": True,
-            "content": {"application/json": media},
-        },
+        "requestBody": {"required": True, "content": content},
         "responses": {"2XX": {"description": "Received. The delivery is retried after any other response."}},
     }
 
@@ -119,12 +159,12 @@ _OPERATIONAL_SCHEMAS: Final = {
     "webhook.ping": _build_data_schema({}),
     "webhook.disabled": _build_data_schema(_build_reason_property("failing", "gone", "consumer", "expired")),
     "webhook.warning": _build_data_schema(
-        _build_reason_property("failing", "redirect"),
+        _build_reason_property("failing", "redirect", "not_polled"),
         failing_since=_DATE_TIME,
         progress={"type": "number", "minimum": 0, "maximum": 1},
         failures=_INTEGER,
     ),
-    "webhook.recovered": _build_data_schema(_build_reason_property("delivered", "breaker_closed")),
+    "webhook.recovered": _build_data_schema(_build_reason_property("delivered", "breaker_closed", "polled")),
     "webhook.attempt_exhausted": _build_data_schema(
         {
             "state": {"type": "string", "enum": sorted(UNDELIVERED_STATES - {CANCELLED})},
@@ -138,25 +178,25 @@ _OPERATIONAL_SCHEMAS: Final = {
 }
 # The event types that this app emits itself.
 OPERATIONAL_TYPES: Final = (
-    EventType("webhook.test", description="A test event, sent on request.", example={"message": "hello"}),
-    EventType(
+    PublishedType("webhook.test", description="A test event, sent on request.", example={"message": "hello"}),
+    PublishedType(
         "webhook.verify",
         description="Verifies that the URL accepts events. Respond with the `challenge` value as the body.",
         example={"challenge": "k2rB0vYw6w0l0vQ1"},
     ),
-    EventType(
+    PublishedType(
         "webhook.ping",
         description="Tests the receiver while the circuit breaker is open and no delivery is due.",
         example=_EXAMPLE_WEBHOOK_DATA,
     ),
-    EventType(
+    PublishedType(
         "webhook.disabled",
         description="An endpoint was disabled automatically.",
         example={**_EXAMPLE_WEBHOOK_DATA, "reason": "gone"},
     ),
-    EventType(
+    PublishedType(
         "webhook.warning",
-        description="An endpoint redirects, or will be disabled if it continues to fail.",
+        description="An endpoint redirects, is not polled, or will be disabled if it continues to fail.",
         example={
             **_EXAMPLE_WEBHOOK_DATA,
             "reason": "failing",
@@ -165,12 +205,12 @@ OPERATIONAL_TYPES: Final = (
             "failures": 40,
         },
     ),
-    EventType(
+    PublishedType(
         "webhook.recovered",
-        description="A delivery succeeded after a warning, or the circuit breaker closed.",
+        description="A delivery or a poll succeeded after a warning, or the circuit breaker closed.",
         example={**_EXAMPLE_WEBHOOK_DATA, "reason": "breaker_closed"},
     ),
-    EventType(
+    PublishedType(
         "webhook.attempt_exhausted",
         description="A delivery finished without success. This event is not sent for a canceled delivery.",
         example={

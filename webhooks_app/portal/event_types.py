@@ -1,10 +1,11 @@
-"""The Event types page."""
+"""The Event types page, and its OpenAPI document."""
 
 from collections.abc import Mapping
 from typing import Any
 
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
+from django.utils.translation import get_language
 
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, get_offered_types, visible_endpoints
@@ -12,10 +13,12 @@ from ..actions.deliveries.attempt import send_test
 from ..core.matching.subscriptions import find_uncovered_patterns
 from ..core.text.trimming import trim
 from ..destinations.kinds import HTTPS
+from ..destinations.published_types import publish_event_types
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
 from ..pages.endpoint_form.events import MIN_TYPES_FOR_SEARCH
 from ..pages.event_catalog import group_event_types, search_event_types
+from ..pages.event_document import FILE_NAME, GENERATORS, render_event_document
 from ..routing import reverse_url
 from .guide import MAX_ENDPOINTS_LISTED
 from .page import customer_view, render
@@ -54,8 +57,18 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
         selected=selected_type,
         has_search=len(types) >= MIN_TYPES_FOR_SEARCH,
         webhooks=endpoints,
+        generators=GENERATORS if types else (),
+        document_name=FILE_NAME,
         has_broker=any(row.kind != HTTPS and not row.pull for row in rows),
     )
+
+
+@customer_view
+def download_document(request: HttpRequest, actor: Actor) -> HttpResponse:
+    """Download the OpenAPI document of the event types that the page lists."""
+    document = render_event_document(publish_event_types(get_offered_types(actor), get_language()))
+    headers = {"Content-Disposition": f'attachment; filename="{FILE_NAME}"'}
+    return HttpResponse(document, content_type="application/json", headers=headers)
 
 
 @customer_view

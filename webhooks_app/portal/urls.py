@@ -14,6 +14,7 @@ urlpatterns = [
     route("deliveries/<str:id>/", deliveries.detail, name="delivery"),
     route("deliveries/<str:id>/resend/", deliveries.resend_delivery, name="resend"),
     route("events/", event_types.events, name="events"),
+    route("events/openapi.json", event_types.download_document, name="event_document"),
     route("events/example/", event_types.send_example, name="example"),
     route("security/", guide.security, name="security"),
     route("addresses.json", guide.addresses, name="addresses"),

@@ -207,14 +207,14 @@ class EventType(serializers.Serializer):
     version = serializers.IntegerField(
         help_text="The schema version. It increases with each breaking change."
     )
-    schema = AnyField(help_text="The JSON Schema of `data`, if there is one.")
+    schema = AnyField(source="sent_schema", help_text="The JSON Schema of `data`, if there is one.")
     personal = serializers.ListField(
         source="current_personal",
         child=serializers.CharField(),
         help_text="The fields that contain personal data. They are sent only to webhooks that list them in "
         "`acknowledged_fields`.",
     )
-    example = AnyField(help_text="An example of `data`, if there is one.")
+    example = AnyField(source="sent_example", help_text="An example of `data`, if there is one.")
 
 
 class EventTypes(serializers.Serializer):

@@ -5,7 +5,6 @@ with arbitrary input.
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any
 
@@ -17,8 +16,9 @@ from rest_framework.request import Request
 from ... import __version__
 from ...core.events.type_names import from_url_name
 from ...core.schemas.refs import Schema, unique_name
-from ...event_types import EventType, get_event_type, list_active_types
-from ...event_types.translation import translate_event_types
+from ...destinations.published_types import publish_event_type, publish_event_types
+from ...event_types import get_event_type, list_active_types
+from ...event_types.published import PublishedType
 from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas
 from ...pages.nonces import render_nonce_attribute
@@ -33,7 +33,7 @@ class AsyncApi(PublicView):
     def get(self, request: Request) -> HttpResponse:
         """Return the document for the registered event types."""
         return self.respond(
-            _render_asyncapi(translate_event_types(list_active_types(), self.language)), "application/json"
+            _render_asyncapi(publish_event_types(list_active_types(), self.language)), "application/json"
         )
 
 
@@ -50,7 +50,9 @@ class EventDataSchema(PublicView):
         version = versions.get(suffix) if separator else event_type.version
         if version is None:
             raise ApiError("not_found")
-        return self.respond(_render_schema(event_type, version), "application/schema+json")
+        return self.respond(
+            _render_schema(publish_event_type(event_type), version), "application/schema+json"
+        )
 
 
 class EventCatalog(PublicView):
@@ -65,7 +67,7 @@ class EventCatalog(PublicView):
         style_sheet = static("webhooks_app/docs.css")
         scripts = (static("webhooks_app/copy.js"), static("webhooks_app/search.js"))
         page = _render_page(
-            translate_event_types([selected] if selected else list_active_types(), self.language),
+            publish_event_types([selected] if selected else list_active_types(), self.language),
             style_sheet,
             scripts,
             is_single=bool(name),
@@ -81,10 +83,8 @@ class EventCatalog(PublicView):
 
 
 @cache
-def _render_schema(event_type: EventType, version: int) -> bytes:
-    if version != event_type.version:
-        event_type = replace(event_type, schema=event_type.previous_schemas[version])
-    rendered: bytes = ApiRenderer().render(event_type.published_schema)
+def _render_schema(event_type: PublishedType, version: int) -> bytes:
+    rendered: bytes = ApiRenderer().render(event_type.previous_versions.get(version, event_type).sent_schema)
     return rendered
 
 
@@ -126,7 +126,7 @@ def _render_asyncapi(types: EventTypes) -> bytes:
     return rendered
 
 
-def _build_message(event_type: EventType, schema: Schema) -> dict[str, Any]:
+def _build_message(event_type: PublishedType, schema: Schema) -> dict[str, Any]:
     headers = {name: {"type": "string", "description": text} for name, text in HEADERS.items()}
     return {
         "name": event_type.name,

@@ -15,8 +15,9 @@ from django.template.backends.django import DjangoTemplates
 from django.utils.encoding import escape_uri_path
 from rest_framework.request import Request
 
-from ...event_types import EventType, list_active_types
-from ...event_types.translation import translate_event_types
+from ...destinations.published_types import publish_event_types
+from ...event_types import list_active_types
+from ...event_types.published import PublishedType
 from ...pages.event_schemas import build_webhooks_section
 from ..reference import add_reference_content
 from ..renderers import ApiRenderer, digest, is_unchanged
@@ -35,7 +36,7 @@ _CONTENT_SECURITY_POLICY: Final = (
 _REDOC_BUNDLE: Final = "static/drf_spectacular_sidecar/redoc/bundles/redoc.standalone.js"
 _REDOC_LOGO_URL: Final = b"https://cdn.redoc.ly/redoc/logo-mini.svg"
 
-EventTypes = tuple[EventType, ...]
+EventTypes = tuple[PublishedType, ...]
 
 
 # Cache the hashes, because hashing a large document would cost more than the rest of the request.
@@ -61,7 +62,7 @@ class OpenApi(PublicView):
         """Return the document with the API's mount path as its server URL."""
         return self.respond(
             _render_mounted_openapi(
-                translate_event_types(list_active_types(), self.language),
+                publish_event_types(list_active_types(), self.language),
                 _get_mount_path(request, _OPENAPI_PATH),
             ),
             "application/json",

@@ -23,8 +23,8 @@ from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.events.envelope import max_input_bytes
 from ...core.json.numbers import loads_exact
 from ...db.keyset import Key, ScanLimiter, limit_scan, skip_other_periods
+from ...destinations.published_types import publish_event_types
 from ...event_types import list_active_types
-from ...event_types.translation import translate_event_types
 from ...models import Event
 from .. import cloudevents
 from ..account_prefix import check_tenants
@@ -259,7 +259,7 @@ class EventTypeViewSet(ApiViewSet):
     @Operation("listEventTypes", response=serializers.EventTypes)
     def list(self, request: Request) -> Response:
         """List event types."""
-        return self.respond({"data": translate_event_types(list_active_types(), self.language)})
+        return self.respond({"data": publish_event_types(list_active_types(), self.language)})
 
 
 def _limit_event_scan(

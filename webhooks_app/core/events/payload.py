@@ -54,7 +54,7 @@ def apply_rules(
     parser = NumberParser()
     value = parser.parse(data)
     if isinstance(value, dict) and PREVIOUS in value:
-        rules = _extend_to_previous_values(rules)
+        rules = extend_to_previous_values(rules)
 
     hashes = None if source is None else _collect_hashes(source, rules)
 
@@ -138,7 +138,7 @@ def _add_previous_paths(paths: frozenset[str]) -> frozenset[str]:
     return paths | {f"{PREVIOUS}.{path}" for path in paths}
 
 
-def _extend_to_previous_values(rules: Rules) -> Rules:
+def extend_to_previous_values(rules: Rules) -> Rules:
     """Make each rule for a field also apply to the field's previous value."""
     return replace(
         rules,

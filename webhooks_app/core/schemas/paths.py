@@ -4,19 +4,22 @@ At a list, the rest of a path applies to the list's items.
 """
 
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, Final, TypeAlias
 
 from .refs import CHOICES, DEFS, ROOT, Schema, map_subschemas, resolve, unique_name, with_definitions
+
+# Takes a normalized subschema and the paths that remain below it, and returns the subschema's replacement.
+Change: TypeAlias = Callable[[dict[str, Any], frozenset[str]], dict[str, Any]]
 
 # The subschemas of these keywords describe the same path as their parent.
 _SAME_PATH: Final = ("items", "contains", "then", "else")
 _SAME_PATH_LISTS: Final = (*CHOICES, "prefixItems")
 
 
-def contains_path(root: Schema, path: str) -> bool:
-    """Return whether the schema declares a property at `path`."""
-    pending: list[tuple[Any, str]] = [(root, path)]
+def contains_path(root: Schema, path: str, *, start: Any = None) -> bool:
+    """Return whether the schema, or its subschema `start`, declares a property at `path`."""
+    pending: list[tuple[Any, str]] = [(root if start is None else start, path)]
     seen = set()
     for node, remaining_path in pending:
         if not isinstance(node, Mapping) or (id(node), remaining_path) in seen:
@@ -58,9 +61,14 @@ def iter_paths(root: Schema) -> Iterator[str]:
 
 
 def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
-    """Return a schema in which the properties at `paths` are not required.
+    """Return a schema in which the properties at `paths` are not required."""
+    return rewrite_paths(root, paths, lambda schema, names: allow_overlap(drop_requirements(schema, names)))
 
-    Each definition along a path is copied, so its other uses keep their required properties.
+
+def rewrite_paths(root: Schema, paths: Collection[str], change: Change) -> dict[str, Any]:
+    """Return a schema with `change` applied to each subschema that one of the paths leads through.
+
+    Each definition along a path is copied, so its other uses stay as they are.
     """
     definitions: dict[str, Any] = {}
     # The reference to the copy of a definition, for each original reference and set of remaining paths.
@@ -70,6 +78,8 @@ def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
     def convert(node: Any, remaining_paths: frozenset[str]) -> Any:
         if not isinstance(node, Mapping):
             return node
+        if remaining_paths:
+            node = change(dict(node), remaining_paths)
         result = dict(node)
         for keyword, value in node.items():
             if keyword == "properties":
@@ -87,7 +97,7 @@ def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
                 locations[reference, remaining_paths], definitions[name] = DEFS + name, {}
                 pending.append((name, reference, remaining_paths))
             result["$ref"] = locations[reference, remaining_paths]
-        return _drop_requirements(result, remaining_paths) if remaining_paths else result
+        return result
 
     body = {keyword: root[keyword] for keyword in root if keyword not in ("$defs", "$id", "$schema")}
     converted = convert(root, frozenset(paths))
@@ -96,7 +106,8 @@ def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
     return with_definitions(converted, definitions)
 
 
-def _drop_requirements(schema: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
+def drop_requirements(schema: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
+    """Make some of a subschema's own properties optional."""
     if "required" in schema:
         schema["required"] = [name for name in schema["required"] if name not in names]
     if "dependentRequired" in schema:
@@ -104,7 +115,11 @@ def _drop_requirements(schema: dict[str, Any], names: frozenset[str]) -> dict[st
             trigger: [name for name in required if name not in names]
             for trigger, required in schema["dependentRequired"].items()
         }
-    # Once a property is optional, a value without it can match several branches, which `oneOf` would reject.
+    return schema
+
+
+def allow_overlap(schema: dict[str, Any]) -> dict[str, Any]:
+    """Replace `oneOf` with `anyOf`, because a value that has lost a property can match several branches."""
     if "oneOf" in schema and "anyOf" not in schema:
         schema["anyOf"] = schema.pop("oneOf")
     return schema

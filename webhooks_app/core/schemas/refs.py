@@ -8,7 +8,7 @@ schemas chain hundreds of definitions.
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping, MutableMapping
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -16,6 +16,7 @@ Schema = Mapping[str, Any]
 
 ROOT: Final = "#"
 DEFS: Final = "#/$defs/"
+_COMPONENTS: Final = "#/components/schemas/"
 UNIONS: Final = ("anyOf", "oneOf")
 CHOICES: Final = ("allOf", *UNIONS)
 ANNOTATIONS: Final = frozenset(
@@ -248,15 +249,21 @@ def inline_single_uses(root: Schema) -> dict[str, Any]:
     )
 
 
-def embed(root: Schema, prefix: str, components: dict[str, Any]) -> Any:
+def refer_to_component(name: str) -> Schema:
+    """Return a reference to a schema in the `components` of an OpenAPI or AsyncAPI document."""
+    return {"$ref": _COMPONENTS + name}
+
+
+def embed(root: Schema, prefix: str, components: MutableMapping[str, Any], *, root_name: str = "") -> Any:
     """Return a normalized schema for use in an OpenAPI or AsyncAPI document.
 
-    Its definitions are added to `components` under unused names that start with `prefix`.
+    Its definitions are added to `components` under unused names that start with `prefix`. The schema itself
+    is added if it refers to itself, or if `root_name` is given, and the result is then a reference.
     """
-    names = {}
-    for reference in count_references(root):
+    names = {ROOT: root_name} if root_name else {}
+    for reference in (reference for reference in count_references(root) if reference not in names):
         suffix = "data" if reference == ROOT else reference.removeprefix(DEFS)
-        names[reference] = unique_name(f"{prefix}.{suffix}", components)
+        names[reference] = unique_name(prefix + suffix, components)
         components[names[reference]] = {}
 
     def convert(node: Any) -> Any:
@@ -264,7 +271,10 @@ def embed(root: Schema, prefix: str, components: dict[str, Any]) -> Any:
             return node
         result = map_subschemas({key: node[key] for key in node if key not in _LOCATION_KEYWORDS}, convert)
         if "$ref" in node:
-            result["$ref"] = f"#/components/schemas/{names[node['$ref']]}"
+            result["$ref"] = _COMPONENTS + names[node["$ref"]]
+        if discriminator := node.get("discriminator"):
+            mapping = {tag: _COMPONENTS + names[target] for tag, target in discriminator["mapping"].items()}
+            result["discriminator"] = {**discriminator, "mapping": mapping}
         return result
 
     for reference, name in names.items():

@@ -14,7 +14,9 @@ from ...actions.access.visible import get_offered_types
 from ...core.events.type_names import group_title
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, find_uncovered_patterns
 from ...core.text.trimming import trim
+from ...destinations.published_types import publish_event_type
 from ...event_types import EventType, event_types, is_retired
+from ...event_types.published import PublishedType
 from ...models import Endpoint
 from .base import Data, Fields, Section, Values
 
@@ -109,7 +111,7 @@ class EventsSection(Section[Endpoint]):
     def examples(self) -> list[tuple[str, str]]:
         """The name and the example data of each event type that has an example."""
         return [
-            (event_type.name, _format_example(event_type))
+            (event_type.name, _format_example(publish_event_type(event_type)))
             for event_type in self.offered_types
             if event_type.example is not None
         ]
@@ -121,8 +123,8 @@ class EventsSection(Section[Endpoint]):
 
 
 @cache
-def _format_example(event_type: EventType) -> str:
-    return json.dumps(event_type.example, indent=2, ensure_ascii=False)
+def _format_example(event_type: PublishedType) -> str:
+    return json.dumps(event_type.sent_example, indent=2, ensure_ascii=False)
 
 
 def group_event_choices(

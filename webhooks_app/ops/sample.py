@@ -107,7 +107,7 @@ class _Failure(NamedTuple):
     trigger: str
     signature: str
     request_summary: str | None
-    created_at: datetime
+    created_at: datetime | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,9 @@ class RejectedRequest(NamedTuple):
 UNKNOWN_REQUEST: Final = RejectedRequest()
 
 
-def describe_request(at: datetime, *, trigger: str, signature: str, summary: str | None) -> RejectedRequest:
+def describe_request(
+    at: datetime | None, *, trigger: str, signature: str, summary: str | None
+) -> RejectedRequest:
     """Return what the columns of an attempt show about its request.
 
     An empty `signature` proves nothing, because an intermediate failure and an erased event have none stored.

@@ -194,7 +194,7 @@ def _get_stall_start(endpoint: Any, limit_ends: Collection[datetime], now: datet
 def _load_faults(alias: str, endpoints: list[Any]) -> dict[int, AttemptResult]:
     """Return the result of the latest attempt of each blocked delivery or probe, by endpoint ID."""
     probing = [row for row in endpoints if _has_blocked_probes(row) and not row.blocked_id]
-    faults = get_latest_failures(alias, probing)
+    faults = dict[int, AttemptResult](get_latest_failures(alias, probing))
     details = Attempt.objects.filter(delivery=OuterRef("pk")).order_by("-number").values("detail")
     rows = Delivery.objects.using(alias).filter(
         pk__in=[row.blocked_id for row in endpoints if row.blocked_id]

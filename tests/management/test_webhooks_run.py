@@ -1,6 +1,7 @@
 """The options of `webhooks_run`, and its single run."""
 
 import signal
+import threading
 from datetime import timedelta
 from unittest.mock import Mock
 
@@ -12,10 +13,12 @@ from tests.support.pipeline.driving import committed_in_both
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import clock, configure, receiver
 from tests.support.pipeline.receiver import reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.management.commands.webhooks_run import Command
 from webhooks_app.models import Delivery, Event
+from webhooks_app.notifications import thread as notifications
 from webhooks_app.pipeline import publisher
 from webhooks_app.worker import loop, standalone
 
@@ -118,3 +121,25 @@ def test_longer_interval_does_not_poll_for_jobs_more_often(configure, monkeypatc
             call_command("webhooks_run", *arguments)
     by_default, with_interval = list_job_services.call_args_list
     assert with_interval == by_default
+
+
+def test_long_single_run_sends_its_heartbeat_and_alerts_while_it_delivers(receiver, configure, monkeypatch):
+    """The receiver responds only after both were sent."""
+    configure(HEARTBEAT_SECRET_URL="https://monitor.example.com/ping")
+    heartbeat = threading.Event()
+    alerts = threading.Event()
+    monkeypatch.setattr(notifications, "FIRST_RUN_DELAY_SECONDS", 0)
+    monkeypatch.setattr(notifications, "send_heartbeat", heartbeat.set)
+    monkeypatch.setattr(notifications, "send_alerts", alerts.set)
+    were_sent = []
+
+    def respond_after_notifications(*_):
+        were_sent.append(heartbeat.wait(TIMEOUT_SECONDS) and alerts.wait(TIMEOUT_SECONDS))
+        return reply(200)
+
+    endpoint = EndpointFactory()
+    receiver.script(endpoint, respond_after_notifications)
+    emit_for(endpoint)
+    run_once()
+    assert were_sent == [True]
+    assert (notifications.thread.present, notifications.heartbeat_thread.present) == (None, None)

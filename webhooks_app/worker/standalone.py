@@ -96,7 +96,9 @@ def _stand_in_for_listeners(listeners: Sequence[Service], stop: threading.Event,
             LocalQueue().publish(publisher.RUN_JOBS)
 
 
-def run_until_idle(should_stop: Callable[[], bool], *, interval: float) -> tuple[bool, bool]:
+def run_until_idle(
+    should_stop: Callable[[], bool], *, interval: float, extra_services: Sequence[Service] = ()
+) -> tuple[bool, bool]:
     """Run jobs, handle inbound events and deliver until nothing is due or `should_stop()` is true.
 
     Topics are not read, because a topic has no end. Return whether nothing was due any longer, and whether
@@ -107,6 +109,7 @@ def run_until_idle(should_stop: Callable[[], bool], *, interval: float) -> tuple
     supervisor = _start(
         Service(loop.running, Start.EVERY_PROCESS, {"poll_seconds": interval}),
         Service(inbound.threads, Start.EVERY_PROCESS if settings.INBOUND_SECRETS else Start.NO_PROCESS),
+        *extra_services,
     )
     try:
         jobs.run_jobs(stopping=should_stop, sleep=time.sleep)

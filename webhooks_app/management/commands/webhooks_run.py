@@ -151,7 +151,10 @@ def _catch_stop_signals() -> threading.Event:
 def _run_once(stop: threading.Event, interval: float, max_seconds: float) -> None:
     deadline = time.monotonic() + max_seconds
     is_idle, has_finished = standalone.run_until_idle(
-        lambda: stop.is_set() or time.monotonic() > deadline, interval=interval
+        lambda: stop.is_set() or time.monotonic() > deadline,
+        interval=interval,
+        # A slow receiver can keep the run busy until the platform ends it. A short run starts none of these.
+        extra_services=list_notification_services(is_enabled=True),
     )
     if not stop.is_set():
         try:

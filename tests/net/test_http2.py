@@ -42,7 +42,7 @@ def http2(serve, authority):
 
 @pytest.fixture
 def one_group(monkeypatch):
-    """Make a few concurrent requests share a connection, as 16 times as many would."""
+    """Make a few concurrent requests share a connection, as eight times as many would."""
     monkeypatch.setattr(hosts, "GROUP_COUNT", 1)
 
 

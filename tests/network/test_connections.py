@@ -59,8 +59,8 @@ def test_burst_to_a_known_http2_host_shares_connections(site, response_seconds):
     site.stage.until(
         lambda: nat.blocked or len(site.stage.receiver.posts) > len(tenants), "the burst is sent"
     )
-    # A pause of the worker can let nginx close some of the 16 connections.
-    assert 16 <= len(nat.connections) <= 32
+    # A pause of the worker can let nginx close some of the eight connections.
+    assert 8 <= len(nat.connections) <= 16
     site.check_sent_once(event_ids)
 
 

@@ -131,6 +131,8 @@ def test_function(portal, receiver, settings, tmp_path, framework, scheme):
     accepted["old key"] = deliver(receiver, key)
     accepted["new key"] = deliver(receiver, new_key)
     rejected["wrong key"] = valid._replace(secret=new_key)
+    for length in (11, 12, 13, 14):
+        rejected[f"{length} characters of the key"] = valid._replace(secret=key[:length])
     for text in () if scheme in PUBLIC_KEY_SCHEMES else PLAIN_TEXTS:
         endpoints.rotate(endpoint, secret=text, signing=sorted({scheme, "sha256"}), overlap_hours=0)
         accepted[text] = deliver(receiver, text)

@@ -2,7 +2,6 @@
 
 import html
 import io
-import re
 import shlex
 
 import pytest
@@ -17,6 +16,7 @@ from tests.support.actions.erasing import gone_on
 from tests.support.pages.admin import listed
 from tests.support.pages.portal import ROOT, text_of
 from tests.support.pages.portal_fixtures import _resolver, visitor
+from tests.support.pages.stacks import read_stacks
 from tests.support.pipeline.arrays import batching_endpoint, ids_in
 from tests.support.pipeline.factories import SECRET, emit_for
 from tests.support.pipeline.receiver import headers_of
@@ -97,11 +97,9 @@ def test_mixin_handles_each_event_once(requests, base):
 
 def test_python_sample_handles_each_event_once(requests, visitor):
     page = visitor("jo@acme").get(f"{ROOT}security/").content.decode()
-    (sample,) = [
-        code for code in re.findall(r"(?s)<pre[^>]*>(.*?)</pre>", page) if "json.loads(body)" in code
-    ]
+    _, sample = read_stacks(page)["Django"][-1]
     namespace, handled_ids, events = {}, set(), []
-    exec(html.unescape(sample), namespace)
+    exec(sample, namespace)
     for request in requests:
         namespace["receive_batch"](request.body, handled_ids, events.append)
     assert [event["id"] for event in events] == ids_in(requests[0])

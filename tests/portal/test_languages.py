@@ -23,6 +23,8 @@ UNTRANSLATABLE = re.compile(
     r"|Slack|Discord|Microsoft Teams|Svix|django-webhook|POST|PUT|PATCH|CSV|JSON Lines"
     r"|Ruby|PHP|Java|\bstandard\b|\((v1a|sha256|rfc9421\S*)\)"
     r"|\$[a-z]+|\{&quot;[^\"]*\}|yours|\(…\w+\)"
+    r"|Django|Flask|FastAPI|Express|Next\.js|Spring Boot|Rails|ASP\.NET Core|Shell"
+    r"|<bdi>[\w/-]+\.(py|m?js|go|java|php|rb|cs)</bdi>"
 )
 
 

@@ -34,7 +34,6 @@ from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
 from webhooks_app.core.events import envelope
 from webhooks_app.core.matching.subscriptions import OPERATIONAL_TYPES as OPERATIONAL
-from webhooks_app.core.schemas.refs import resolve
 from webhooks_app.core.signing.keys import Ed25519, Secret
 from webhooks_app.pages.event_schemas import build_webhooks_section
 
@@ -126,15 +125,14 @@ def test_idempotency_key_pattern(key: str, taken: bool, document: Any) -> None:
 
 
 def test_operational_events_have_data_schemas() -> None:
-    components: dict[str, Any] = {}
-    hooks = build_webhooks_section((), components)
+    hooks = build_webhooks_section(())
     assert (
         {f"webhook.{name}" for name in ("disabled", "warning", "recovered", "attempt_exhausted")}
         == set(OPERATIONAL)
         <= set(hooks)
     )
     media = hooks["webhook.warning"]["post"]["requestBody"]["content"]["application/json"]
-    data = components["webhook_warning_post_request"]["properties"]["data"]
+    data = media["schema"]["properties"]["data"]
     assert data["required"] == ["webhook_id", "reason"]
     assert set(media["example"]["data"]) == set(data["properties"])
 
@@ -151,19 +149,17 @@ def test_project_events_appear_in_webhooks_section(monkeypatch: pytest.MonkeyPat
     documented = document["webhooks"]["order.paid"]["post"]
     assert (documented["summary"], documented["description"]) == ("order.paid", "The customer has paid.")
     media = documented["requestBody"]["content"]["application/json"]
-    assert resolve(media["schema"]["$ref"], document)["properties"]["type"] == {"const": "order.paid"}
+    assert media["schema"]["properties"]["type"] == {"const": "order.paid"}
     assert media["example"]["data"] == {"order_id": 7}
 
 
 def test_webhook_schema_matches_sent_envelope(monkeypatch: pytest.MonkeyPatch) -> None:
-    components: dict[str, Any] = {}
-    hooks = build_webhooks_section((), components)
-    media = hooks["webhook.test"]["post"]["requestBody"]["content"]["application/json"]
+    media = build_webhooks_section(())["webhook.test"]["post"]["requestBody"]["content"]["application/json"]
     example = media["example"]
     given = {**example, "occurred_at": rows.NOW, "data": {"message": "hello"}}
     del given["sequence"]
     sent = b"1".join(envelope.build_parts(**given, max_bytes=10_000))
-    assert list(json.loads(sent)) == list(example) == components["webhook_test_post_request"]["required"]
+    assert list(json.loads(sent)) == list(example) == media["schema"]["required"]
 
 
 def test_generation_emits_no_warnings(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,6 @@ from openapi_spec_validator import validate
 
 from tests.support.api.client import ROOT
 from webhooks_app import event_types
-from webhooks_app.core.schemas.refs import resolve
 from webhooks_app.event_types import event_type
 
 SCHEMA = {
@@ -76,4 +75,4 @@ def test_the_openapi_document_has_the_schema() -> None:
     document = Client().get(f"{ROOT}/openapi.json").json()
     validate(document)
     media: Any = document["webhooks"]["order.paid"]["post"]["requestBody"]["content"]["application/json"]
-    assert resolve(media["schema"]["$ref"], document)["properties"]["data"]["required"] == ["order_id"]
+    assert media["schema"]["properties"]["data"]["required"] == ["order_id"]

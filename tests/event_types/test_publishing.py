@@ -12,7 +12,6 @@ from openapi_spec_validator import validate
 from tests.support.api.client import ROOT
 from tests.support.schemas import INTEGER, LARGE, STRING, mesh, record, ref
 from webhooks_app import event_type
-from webhooks_app.core.schemas.refs import resolve
 from webhooks_app.exceptions import ConfigurationError
 
 
@@ -20,7 +19,6 @@ def published_validators(client, name):
     """Return an independent validator for the data in each of the three documents."""
     openapi, asyncapi = (client.get(f"{ROOT}/{kind}.json").json() for kind in ("openapi", "asyncapi"))
     hook = openapi["webhooks"][name]["post"]["requestBody"]["content"]["application/json"]["schema"]
-    hook = resolve(hook["$ref"], openapi)
     (message,) = (
         each for each in asyncapi["channels"]["webhook"]["messages"].values() if each["name"] == name
     )

@@ -24,8 +24,8 @@ def load_schema(client):
     return client.get(f"{ROOT}/schemas/a.b.json").json()
 
 
-def load_components(client):
-    return client.get(f"{ROOT}/openapi.json").json()["components"]["schemas"]
+def get_data_schema(document):
+    return get_request_content(document, "a.b")["application/json"]["schema"]["properties"]["data"]
 
 
 def array(items, **keywords):
@@ -125,22 +125,26 @@ def test_satisfied_formats_are_kept(client):
 )
 def test_integer_has_64_bits_unless_32_are_enough(client, field, expected):
     event_type("a.b", schema=record(n=field))
-    data = load_components(client)["a_b_post_request"]["properties"]["data"]
+    data = get_data_schema(client.get(f"{ROOT}/openapi.json").json())
     assert data["properties"]["n"].get("format") == expected
 
 
-def test_envelopes_have_the_names_that_generators_gave_inline_ones(client):
-    names = {
-        "order-paid": "order_paid_post_request",
-        "order.paid": "order_paid_post_request_1",
-        "shop.OrderLine/create": "shop_OrderLine_create_post_request",
-    }
-    for name in names:
-        event_type(name)
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        (STRING, "x"),
+        ({"enum": ["x"]}, "x"),
+        ({"const": "x"}, "x"),
+        (record(a=STRING), {"a": "x"}),
+        (ref("s"), "x"),
+    ],
+)
+@pytest.mark.parametrize("keyword", ["anyOf", "oneOf"])
+def test_nullable_field_keeps_its_meaning_in_openapi(client, keyword, field, value):
+    event_type("a.b", schema=record(n={keyword: [field, NULL]}, other=ref("s")) | {"$defs": {"s": STRING}})
     document = client.get(f"{ROOT}/openapi.json").json()
-    for name, component in names.items():
-        schema = get_request_content(document, name)["application/json"]["schema"]
-        assert schema == {"$ref": f"#/components/schemas/{component}"}
+    validator = compile_schema(get_data_schema(document)["properties"]["n"], document)
+    assert [validator.is_valid(sent) for sent in (value, None, 7)] == [True, True, False]
 
 
 @dataclass

@@ -42,7 +42,7 @@ _OPENAPI_GENERATOR: Final = (
     "mvn -q dependency:copy -DoutputDirectory=. \\\n"
     f"  -Dartifact=org.openapitools:openapi-generator-cli:{_OPENAPI_GENERATOR_VERSION} &&\n"
     f"java -jar openapi-generator-cli-{_OPENAPI_GENERATOR_VERSION}.jar generate \\\n"
-    f"  -i {FILE_NAME} "
+    f"  -i {FILE_NAME} --inline-schema-options SKIP_SCHEMA_REUSE=true \\\n  "
 )
 
 

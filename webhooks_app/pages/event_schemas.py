@@ -6,11 +6,10 @@ events are the events about an endpoint that this app emits itself.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain, count
 from typing import Any, Final
 
 from ..core.formats.base import JSON
-from ..core.schemas.generators import adapt_to_generators
+from ..core.schemas.generators import adapt_to_generators, simplify_nullable_unions
 from ..core.schemas.refs import Schema, embed, refer_to_component, unique_name
 from ..core.states import CANCELLED, UNDELIVERED_STATES
 from ..event_types.published import PublishedType
@@ -47,28 +46,16 @@ _EXAMPLE_WEBHOOK_DATA: Final = {"webhook_id": "whk_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"}
 def build_webhooks_section(
     types: Iterable[PublishedType], components: dict[str, Any] | None = None
 ) -> dict[str, Any]:
-    """Return the OpenAPI path item of each event type. Add the schemas that they refer to to `components`.
+    """Return the OpenAPI path item of each event type. Add their shared definitions to `components`.
 
-    Each envelope is a component, because OpenAPI Generator mishandles nullable fields in an inline one.
+    The envelopes are inline. As components, they would change the names of customers' generated classes.
     """
-    components = {} if components is None else components
     section = {}
-    for event_type, schema in envelope_schemas(types, components):
-        envelope = _add_envelope(event_type.name, schema, components)
+    for event_type, schema in envelope_schemas(types, {} if components is None else components):
+        # OpenAPI Generator ignores `const`. Without this keyword, similar envelopes would share one class.
+        envelope = simplify_nullable_unions(schema) | {"x-event-type": event_type.name}
         section[event_type.name] = {"post": build_operation(event_type, {JSON: envelope})}
     return section
-
-
-def _add_envelope(name: str, schema: Schema, components: dict[str, Any]) -> Schema:
-    """Add an envelope under the name that OpenAPI Generator gives an inline one, and return a reference.
-
-    Customers' code depends on the resulting class names, such as `OrderPaidPostRequest`.
-    """
-    base = re.sub("[^A-Za-z0-9]", "_", name) + "_post_request"
-    candidates = chain([base], (f"{base}_{number}" for number in count(1)))
-    component_name = next(candidate for candidate in candidates if candidate not in components)
-    components[component_name] = schema
-    return refer_to_component(component_name)
 
 
 def data_schema(event_type: PublishedType) -> Schema:

@@ -39,6 +39,11 @@ def run(command, directory, *, check=True):
         "npm_config_update_notifier": "false",
         "REDOCLY_TELEMETRY": "off",
         "GOTOOLCHAIN": "local",
+        "GOMODCACHE": str(TOOLS / "go"),
+        "GOFLAGS": "-modcacherw",
+        "MAVEN_OPTS": f"{os.environ.get('MAVEN_OPTS', '')} -Dmaven.repo.local={TOOLS / 'maven'}",
+        # These programs are too short to gain from the optimizing compiler.
+        "JDK_JAVA_OPTIONS": "-XX:TieredStopAtLevel=1",
     }
     process = subprocess.run(
         ["sh", "-ec", command],

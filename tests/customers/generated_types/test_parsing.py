@@ -23,6 +23,19 @@ LANGUAGES = {
     "Go": (["javac", "mvn", "go"], languages.parse_go),
     "Java": (["javac", "mvn"], languages.parse_java),
 }
+# One of each kind of class that the manual's commands generated from the document of release 0.12.0.
+RELEASED_CLASSES = (
+    "PlainDataclassPostRequest",
+    "PlainDataclassPostRequestData",
+    "PlainDataclassPostRequestDataLinesInner",
+    "PlainDataclassPostRequestDataRecipient",
+    "PersonalDrfPostRequestDataCustomer",
+    "EventDataPlainDrfPerson",
+    "EventDataRedactedDrfPerson",
+    "EventDataUnusualDataclassFolder",
+    "OrderModel",
+    "WebhookWarningPostRequestData",
+)
 COMMAND = re.compile(r'<details name="generator".*?<summary>(.*?)</summary>.*?<pre[^>]*>(.*?)</pre>', re.S)
 
 
@@ -80,7 +93,6 @@ def test_types_from_the_portals_command_parse_every_body(language, bodies, visit
 
 @pytest.mark.parametrize("language", ["Go", "Java"])
 def test_api_client_from_the_manuals_command_parses_envelopes(language, bodies, visitor, tmp_path):
-    """The names are those of the classes that earlier releases' documents gave."""
     programs, parse = LANGUAGES[language]
     languages.require(*programs)
     client = visitor("jo@acme")
@@ -99,3 +111,5 @@ def test_api_client_from_the_manuals_command_parses_envelopes(language, bodies, 
         if body.format == "envelope" and body.version is None and not body.type.startswith("union.")
     ]
     assert find_failures(parse, tmp_path, cases) == []
+    files = {path.stem.removeprefix("model_").replace("_", "").lower() for path in tmp_path.rglob("*.*")}
+    assert [name for name in RELEASED_CLASSES if name.lower() not in files] == []

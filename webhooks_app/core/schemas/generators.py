@@ -3,10 +3,24 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from .refs import DEFS, UNIONS, Schema, declared_types, map_subschemas, resolve, unique_name, with_definitions
+from .refs import (
+    ANNOTATIONS,
+    DEFS,
+    UNION_ONLY_KEYWORDS,
+    UNIONS,
+    Schema,
+    allow_null,
+    declared_types,
+    map_subschemas,
+    resolve,
+    unique_name,
+    with_definitions,
+)
 from .variants import get_json_type, listed_values
 
 _MAX_INT32: Final = 2**31 - 1
+_SCALAR_TYPES: Final = frozenset({"integer", "number", "string", "boolean"})
+_NUMBER_FORMATS: Final = ("int32", "int64", "float", "double")
 _NULL: Final = {"type": "null"}
 
 
@@ -25,20 +39,25 @@ def adapt_to_generators(schema: Any, *, keeps_titles: bool) -> Any:
     # A decimal is sent as a string, but its format would make it a floating-point number in Go.
     if result.get("format") == "decimal":
         del result["format"]
-    if "integer" in declared_types(result) and not _fits_32_bits(result):
-        return _widen_integer(result)
+    types = set(declared_types(result)) - {"null"}
+    if "integer" in types and not _fits_32_bits(result):
+        result.setdefault("format", "int64")
+    if len(types) > 1 and types <= _SCALAR_TYPES and result.get("format") in _NUMBER_FORMATS:
+        return _split_types(result)
     return result
 
 
-def _widen_integer(schema: dict[str, Any]) -> dict[str, Any]:
-    types = declared_types(schema)
-    if set(types) <= {"integer", "null"}:
-        return {**schema, "format": schema.get("format", "int64")}
+def _split_types(schema: dict[str, Any]) -> dict[str, Any]:
+    """Give each type a branch, because OpenAPI Generator misreads a format that applies to only one."""
     if "anyOf" in schema:
         return schema
-    # OpenAPI Generator ignores the format of a schema that has several types.
-    branches = [{"type": name, "format": "int64"} if name == "integer" else {"type": name} for name in types]
-    return {keyword: schema[keyword] for keyword in schema if keyword != "type"} | {"anyOf": branches}
+    branches = [
+        {"type": name, "format": schema["format"]} if name in ("integer", "number") else {"type": name}
+        for name in declared_types(schema)
+    ]
+    return {key: value for key, value in schema.items() if key not in ("type", "format")} | {
+        "anyOf": branches
+    }
 
 
 def _fits_32_bits(schema: Mapping[str, Any]) -> bool:
@@ -51,6 +70,26 @@ def _fits_32_bits(schema: Mapping[str, Any]) -> bool:
             schema.get("maximum", schema.get("exclusiveMaximum")),
         ]
     return all(number is not None and -_MAX_INT32 - 1 <= number <= _MAX_INT32 for number in numbers)
+
+
+def simplify_nullable_unions(schema: Any) -> Any:
+    """Rewrite each union with null, which OpenAPI Generator understands only inside a component."""
+    if not isinstance(schema, Mapping):
+        return schema
+    result = map_subschemas(schema, simplify_nullable_unions)
+    keyword = next((keyword for keyword in UNIONS if _NULL in result.get(keyword, ())), None)
+    if keyword is None:
+        return result
+    branches = [branch for branch in result[keyword] if branch != _NULL]
+    outer = {key: value for key, value in result.items() if key != keyword}
+    if len(branches) == 1 and outer.keys() <= ANNOTATIONS and _is_plain(branches[0]):
+        return outer | allow_null(dict(branches[0]))
+    return result | {"x-nullable": True}
+
+
+def _is_plain(schema: Any) -> bool:
+    """Return whether a schema can allow null without a union."""
+    return isinstance(schema, Mapping) and schema.keys().isdisjoint(UNION_ONLY_KEYWORDS)
 
 
 def add_discriminators(root: Schema) -> dict[str, Any]:

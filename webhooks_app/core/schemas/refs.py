@@ -19,6 +19,8 @@ DEFS: Final = "#/$defs/"
 _COMPONENTS: Final = "#/components/schemas/"
 UNIONS: Final = ("anyOf", "oneOf")
 CHOICES: Final = ("allOf", *UNIONS)
+# A schema with one of these keywords needs a union to also allow null.
+UNION_ONLY_KEYWORDS: Final = frozenset({"$ref", "const", "not", "if", *CHOICES})
 ANNOTATIONS: Final = frozenset(
     {"title", "description", "examples", "default", "deprecated", "readOnly", "writeOnly", "$comment"}
 )
@@ -135,7 +137,7 @@ def normalize(schema: Schema, *, strict: bool = False) -> dict[str, Any]:
             if link := links.get((id(node), keyword)):
                 pointer = {"$ref": locations[id(link[1])]}
                 result |= {"allOf": [*result.get("allOf", ()), pointer]} if "$ref" in result else pointer
-        return _allow_null(result) if result.pop("nullable", None) is True else result
+        return allow_null(result) if result.pop("nullable", None) is True else result
 
     header = {keyword: schema[keyword] for keyword in ("$schema", "$id") if keyword in schema}
     return with_definitions(header | convert(schema), {name: convert(each) for name, each in targets.items()})
@@ -185,8 +187,9 @@ def _is_kept(keyword: str, value: Any) -> bool:
     return '"$ref":' not in json.dumps(value)
 
 
-def _allow_null(schema: dict[str, Any]) -> dict[str, Any]:
-    if schema.keys() & {"$ref", "const", "not", "if", *CHOICES}:
+def allow_null(schema: dict[str, Any]) -> dict[str, Any]:
+    """Change a schema so that it also allows null, and return it."""
+    if schema.keys() & UNION_ONLY_KEYWORDS:
         annotations = {keyword: schema.pop(keyword) for keyword in list(schema) if keyword in ANNOTATIONS}
         return {**annotations, "anyOf": [schema, {"type": "null"}]}
     if "type" in schema:

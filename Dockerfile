@@ -8,6 +8,8 @@ COPY webhooks_app webhooks_app
 RUN pip install --no-cache-dir --disable-pip-version-check --root-user-action ignore -r requirements.txt
 COPY manage.py ./
 COPY project project
+# The base image and an editable installation have no bytecode, and the processes cannot write any.
+RUN python -m compileall -q -x '/(idlelib|site-packages|test|tkinter)/' /usr/local/lib/python3.13 /app
 # data/ holds files that are generated in development. Production reads its configuration from the environment.
 RUN useradd --system --uid 10001 --no-create-home app && mkdir data && chown app data
 USER app

@@ -92,15 +92,7 @@ services:
     ports:
       - "${WEB_ADDRESS:-127.0.0.1}:${WEB_PORT:-8000}:8000"
     healthcheck:
-      test:
-        - CMD
-        - python
-        - -c
-        - |
-          import http.client
-          connection = http.client.HTTPConnection("127.0.0.1", 8000, timeout=4)
-          connection.request("GET", "/", headers={"Host": "localhost"})
-          raise SystemExit(connection.getresponse().status >= 500)
+      test: ["CMD", "python", "-P", "project/health_check.py", "8000"]
       interval: 10s
       timeout: 5s
       retries: 6

@@ -102,10 +102,21 @@ def database() -> dict[str, Any]:
 
 DATABASES = {"default": database()}
 CACHES = {"default": env.cache_url("CACHE_URL", default="locmemcache://")}
+# Without DEBUG, Django only emails its errors to ADMINS, so a container's log would not have them.
+if not DEBUG:
+    LOGGING = {
+        "version": 1,
+        "disable_existing_loggers": False,
+        "formatters": {"named": {"format": "{levelname} {name}: {message}", "style": "{"}},
+        "handlers": {"stderr": {"class": "logging.StreamHandler", "formatter": "named", "level": "ERROR"}},
+        "loggers": {"django": {"handlers": ["stderr"]}},
+    }
 
 # --- Security ---------------------------------------------------------------------------------------------
 HTTPS = not DEBUG
 SECURE_SSL_REDIRECT = HTTPS
+# The container's health check does not pass through the proxy that terminates TLS.
+SECURE_REDIRECT_EXEMPT = [r"^health/$"]
 SESSION_COOKIE_SECURE = HTTPS
 CSRF_COOKIE_SECURE = HTTPS
 SESSION_COOKIE_HTTPONLY = True

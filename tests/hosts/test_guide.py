@@ -7,7 +7,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from configparser import ConfigParser
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 import pytest
@@ -22,7 +22,7 @@ from tests.support.manual import find_example, read_examples
 from tests.support.net.receiver import Receiver
 
 from .clients import Client
-from .host import ROOT, TIMEOUT, CommandFailed, Host, Process, locked_versions, run, started
+from .host import ROOT, TIMEOUT, CommandFailed, Host, Process, locked_versions, run, started, uv
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
@@ -330,9 +330,9 @@ def test_production_settings_pass_the_checks(project: NewProject):
     assert (project.folder / "static/webhooks_app/portal.css").exists()
 
 
-def read_service_sample(project: NewProject, text: str) -> str:
-    """Return a sample of the production page, with the project's folder in place of its paths."""
-    source = find_example("howto/production.md", text).source
+def read_service_sample(project: NewProject, text: str, page: str = "production") -> str:
+    """Return a sample of a page on deployment, with the project's folder in place of its paths."""
+    source = find_example(f"howto/{page}.md", text).source
     return re.sub("/(srv|etc)/shop|/run(?=/webhooks)", str(project.folder), source)
 
 
@@ -348,10 +348,16 @@ def translate_unit(project: NewProject) -> tuple[str, dict[str, str], list[str]]
     return command, read_variables(service["EnvironmentFile"]), []
 
 
+def read_pod(project: NewProject) -> dict:
+    return yaml.safe_load(read_service_sample(project, "livenessProbe", "hosting"))["spec"]["template"][
+        "spec"
+    ]
+
+
 def translate_pod(project: NewProject) -> tuple[str, dict[str, str], list[str]]:
-    [container] = yaml.safe_load(read_service_sample(project, "livenessProbe"))["spec"]["containers"]
+    [container] = read_pod(project)["containers"]
     [(name, path)] = re.findall(
-        r"generic (\w+) --from-env-file=(.+)", read_service_sample(project, "kubectl")
+        r"generic (\w+) --from-env-file=(.+)", read_service_sample(project, "kubectl", "hosting")
     )
     assert container["envFrom"] == [{"secretRef": {"name": name}}]
     Path(container["volumeMounts"][0]["mountPath"]).mkdir(exist_ok=True)
@@ -362,7 +368,7 @@ def translate_pod(project: NewProject) -> tuple[str, dict[str, str], list[str]]:
 
 
 def translate_cron_job(project: NewProject) -> tuple[str, dict[str, str], list[str]]:
-    return read_service_sample(project, "* * *").removeprefix("* * * * * "), {}, []
+    return read_service_sample(project, "* * *", "hosting").removeprefix("* * * * * "), {}, []
 
 
 @pytest.mark.parametrize("translate", [translate_unit, translate_pod, translate_cron_job])
@@ -386,6 +392,59 @@ def test_service_sample_starts_a_production_worker(project: NewProject, translat
             if "exec" in command:
                 worker.terminate()
     assert worker.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("database", "key", "reason"),
+    [
+        ("ready.db", "right", None),
+        ("ready.db", "", "E002"),
+        ("ready.db", "B" * 43 + "=", "cannot be decrypted"),
+        ("empty.db", "right", "migrations are missing"),
+        ("missing/ready.db", "right", "database"),
+    ],
+)
+def test_pod_of_a_broken_release_does_not_start(project: NewProject, database, key, reason):
+    right_key = "A" * 43 + "="
+    project.append({"config/settings.py": 'import os\nDATABASES["default"]["NAME"] = os.environ["NAME"]'})
+    if not (project.folder / "ready.db").exists():
+        project.append({"config/settings.py": f'WEBHOOKS["MASTER_KEYS"] = [{right_key!r}]'})
+        project.manage("migrate", NAME="ready.db")
+        code = "import webhooks_app; webhooks_app.create_endpoint('http://localhost/', ['*'], tenant=1)"
+        project.manage("shell", "--command", code, NAME="ready.db")
+    project.append(EXISTING_PRODUCTION)
+    project.add_examples("in production")
+    pod = read_pod(project)
+    [check] = pod["initContainers"]
+    assert check["envFrom"] == pod["containers"][0]["envFrom"]
+    variables = {"NAME": database, "WEBHOOKS_MASTER_KEY": key.replace("right", right_key)}
+    with pytest.raises(CommandFailed, match=reason) if reason else nullcontext():
+        project.manage(*check["command"][2:], **variables)
+
+
+def test_manifest_matches_the_schema_of_kubernetes(project: NewProject):
+    manifest = project.folder / "deployment.yaml"
+    manifest.write_text(find_example("howto/hosting.md", "livenessProbe").source)
+    validate = ("tool", "run", "kubernetes-validate", "--strict", manifest)
+    assert "passed" in uv(*validate, cwd=project.folder)
+    manifest.write_text(manifest.read_text().replace("startupProbe", "startProbe"))
+    with pytest.raises(CommandFailed, match="startProbe"):
+        uv(*validate, cwd=project.folder)
+
+
+def test_logging_example_writes_errors_to_stderr(project: NewProject):
+    project.append(EXISTING_PRODUCTION)
+    request = "from django.test import Client; Client().get('/')"
+    command = [project.python, "manage.py", "shell", "--command", request]
+
+    def read_log():
+        return subprocess.run(
+            command, cwd=project.folder, env=project.environment, capture_output=True
+        ).stderr
+
+    assert b"HTTP_HOST" not in read_log()
+    project.append({"config/settings.py": find_example("howto/hosting.md", "LOGGING").source})
+    assert b"HTTP_HOST" in read_log()
 
 
 def test_celery_replaces_the_worker(project: NewProject, servers: ExitStack):

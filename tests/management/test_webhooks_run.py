@@ -44,6 +44,7 @@ def run_once(*arguments):
     [
         (["--max-seconds", "5"], "requires --once"),
         (["--once", "--reload"], "--reload cannot be used with --once"),
+        (["--once", "--check"], "--check cannot be used with"),
         (["--once", "--max-seconds", "0"], "must be between"),
         (["--once", "--max-seconds", "nan"], "must be between"),
     ],
@@ -143,3 +144,24 @@ def test_long_single_run_sends_its_heartbeat_and_alerts_while_it_delivers(receiv
     run_once()
     assert were_sent == [True]
     assert (notifications.thread.present, notifications.heartbeat_thread.present) == (None, None)
+
+
+def test_check_fails_only_if_no_secret_can_be_decrypted(receiver, configure):
+    call_command("webhooks_run", "--check")
+    emit_for(EndpointFactory())
+    call_command("webhooks_run", "--check")
+    configure(MASTER_KEYS=["B" * 43 + "="])
+    with pytest.raises(CommandError, match="master keys: 1 of 1 sampled values cannot be decrypted"):
+        call_command("webhooks_run", "--check")
+    EndpointFactory()
+    call_command("webhooks_run", "--check")
+    assert receiver.requests == []
+
+
+@pytest.mark.parametrize("alias", ["default", "second"])
+def test_check_names_an_unreachable_database(configure, monkeypatch, alias):
+    configure(OUTBOX_DATABASES=["default", "second"])
+    with monkeypatch.context() as patch:
+        patch.setattr(connections[alias], "ensure_connection", Mock(side_effect=OperationalError))
+        with pytest.raises(CommandError, match=f"database {alias}: cannot be reached"):
+            call_command("webhooks_run", "--check")

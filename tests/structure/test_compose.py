@@ -55,7 +55,7 @@ def test_expected_services_are_defined(services: dict[str, Any]):
 
 
 def test_every_service_has_health_check_and_stop_grace_period(services: dict[str, Any]):
-    pod = yaml.safe_load(find_example("howto/production.md", "livenessProbe").source)["spec"]
+    pod = yaml.safe_load(find_example("howto/hosting.md", "livenessProbe").source)["spec"]["template"]["spec"]
     documented = f"{pod['terminationGracePeriodSeconds']}s"
     for name, service in services.items():
         assert service["healthcheck"].get("test") or name == "migrate", name
@@ -76,7 +76,7 @@ def test_no_worker_has_pid_1(services: dict[str, Any]):
     production = _load("docker-compose.production.yml")["services"]
     for name in APP_SERVICES:
         assert {**services[name], **production[name]}["init"] is True, name
-    pod = yaml.safe_load(find_example("howto/production.md", "livenessProbe").source)["spec"]
+    pod = yaml.safe_load(find_example("howto/hosting.md", "livenessProbe").source)["spec"]["template"]["spec"]
     assert pod["shareProcessNamespace"] is True
 
 

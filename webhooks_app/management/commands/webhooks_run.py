@@ -12,6 +12,7 @@ from ...conf import current
 from ...db.transactions import StatementTimeout, is_missing_schema_error, statement_timeout
 from ...models import Endpoint
 from ...notifications.thread import list_notification_services, send_notifications
+from ...ops.doctor import find_obstacles
 from ...pipeline.fan_out.entries import has_pending_entries
 from ...worker import pruning, standalone
 from ...worker.loop import DEFAULT_POLL_SECONDS
@@ -36,7 +37,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Add the options for the polling interval, a single run and reloading."""
+        """Add the options for the polling interval, a single run, reloading and checking."""
         parser.add_argument(
             "--interval",
             type=float,
@@ -54,6 +55,11 @@ class Command(DatabaseCommand):
             action="store_true",
             help="Restart when code or settings change. For development only.",
         )
+        parser.add_argument(
+            "--check",
+            action="store_true",
+            help="Deliver nothing, and exit with status 1 if the databases or master keys are unusable.",
+        )
 
     def execute(self, *args: Any, **options: Any) -> str | None:
         """With --reload, leave the system checks to the child, so that each message is printed once."""
@@ -68,6 +74,7 @@ class Command(DatabaseCommand):
         once: bool = False,
         max_seconds: float | None = None,
         reload: bool = False,
+        check: bool = False,
         **options: Any,
     ) -> None:
         """Run until a signal arrives, then wait for in-flight requests to be recorded."""
@@ -78,12 +85,10 @@ class Command(DatabaseCommand):
             interval = DEFAULT_INTERVAL_SECONDS
         if not 0.01 <= interval <= 60:
             raise CommandError("--interval must be between 0.01 and 60 seconds")
-        if max_seconds is not None and not once:
-            raise CommandError("--max-seconds requires --once")
-        if max_seconds is not None and not 1 <= max_seconds <= 86_400:
-            raise CommandError("--max-seconds must be between 1 and 86400")
-        if reload and once:
-            raise CommandError("--reload cannot be used with --once")
+        _validate_mode(once=once, max_seconds=max_seconds, reload=reload, check=check)
+        if check:
+            _check_readiness()
+            return
         if reload and not reloading.is_child():
             reloading.run_with_restarts(_catch_stop_signals(), self.stderr.write)
             return
@@ -121,6 +126,23 @@ class Command(DatabaseCommand):
                 raise CommandError(message) from error
             self.stderr.write(f"{message}\nWaiting for the database.")
         connections[alias].close()
+
+
+def _validate_mode(*, once: bool, max_seconds: float | None, reload: bool, check: bool) -> None:
+    if max_seconds is not None and not once:
+        raise CommandError("--max-seconds requires --once")
+    if max_seconds is not None and not 1 <= max_seconds <= 86_400:
+        raise CommandError("--max-seconds must be between 1 and 86400")
+    if reload and once:
+        raise CommandError("--reload cannot be used with --once")
+    if check and (once or reload):
+        raise CommandError("--check cannot be used with --once or --reload")
+
+
+def _check_readiness() -> None:
+    if obstacles := find_obstacles():
+        lines = [f"{obstacle.subject}: {obstacle.message}. {obstacle.fix}".strip() for obstacle in obstacles]
+        raise CommandError("\n".join(["A worker could not deliver.", *lines]))
 
 
 def _choose_listening_interval(interval: float | None) -> float | None:

@@ -20,7 +20,7 @@ from . import (
 )
 from .finding import Check, Finding, Level, failed
 
-__all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
+__all__ = ["Finding", "Level", "find_obstacles", "run_check", "run_diagnostics"]
 
 # Root causes come first, because an early failure often explains later ones.
 CHECKS: tuple[tuple[str, Check], ...] = (
@@ -66,6 +66,18 @@ def run_diagnostics() -> Iterator[Finding]:
         return
     for subject, check in CHECKS:
         yield from run_check(subject, check)
+
+
+def find_obstacles() -> list[Finding]:
+    """Return the findings that would keep a new worker with this process's settings from delivering.
+
+    A problem of only some endpoints does not count, because it must not keep workers from starting.
+    """
+    findings = run_check("databases", database.check_databases)
+    obstacles = [finding for finding in findings if finding.level in (Level.FAILED, Level.SKIPPED)]
+    if not obstacles and environment.has_wrong_master_keys():
+        return list(environment.check_master_keys())
+    return obstacles
 
 
 def run_check(subject: str, check: Check) -> Iterator[Finding]:

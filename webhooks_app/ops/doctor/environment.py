@@ -85,6 +85,12 @@ def check_master_keys() -> Iterator[Finding]:
         yield ok("master keys", f"all {len(values)} sampled values can be decrypted")
 
 
+def has_wrong_master_keys() -> bool:
+    """Return whether there are encrypted values, and the master keys can decrypt none of the newest."""
+    results = [_can_decrypt(*value) for value in _sample_encrypted_values()]
+    return bool(results) and not any(results)
+
+
 def _sample_encrypted_values() -> Iterator[tuple[Callable[..., str], str, str | int, str]]:
     """Yield the function that decrypts a value, its endpoint's ID, its name or version, and its ciphertext.
 

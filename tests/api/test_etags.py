@@ -3,9 +3,10 @@
 from typing import Any
 
 import pytest
+from django.test import Client
 
 from tests.support.api import rows
-from tests.support.api.client import Api
+from tests.support.api.client import ROOT, Api
 from webhooks_app.actions.endpoints.lifecycle import pause
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.api.views import webhooks
@@ -72,7 +73,12 @@ def test_conditional_update(mine: Api, path: str) -> None:
         ('"x", {}', 200),
         ('{} , "y"', 200),
         ("*", 200),
-        ("W/{}", 412),
+        ("W/{}", 200),
+        ('W/"x", W/{}', 200),
+        ('W/{},"x"', 200),
+        ('W/"x"', 412),
+        ("W/W/{}", 412),
+        ("W/*", 412),
         ('"x"', 412),
         ("", 412),
         ("x", 412),
@@ -83,6 +89,14 @@ def test_conditional_update(mine: Api, path: str) -> None:
 def test_forms_of_if_match(mine: Api, path: str, form: str, status: int) -> None:
     given = form.format(etag(mine, path))
     assert mine.patch(path, {"description": "x"}, HTTP_IF_MATCH=given).status_code == status
+
+
+def test_conditional_update_behind_compression(mine: Api, path: str, settings: Any) -> None:
+    settings.MIDDLEWARE = ["django.middleware.gzip.GZipMiddleware", *settings.MIDDLEWARE]
+    tag = Client().get(ROOT + path, **mine.headers, HTTP_ACCEPT_ENCODING="gzip")["ETag"]
+    assert tag.startswith("W/")
+    assert mine.patch(path, {"description": "one"}, HTTP_IF_MATCH=tag).status_code == 200
+    assert mine.patch(path, {"description": "two"}, HTTP_IF_MATCH=tag).status_code == 412
 
 
 def test_if_match_on_missing_webhook(mine: Api) -> None:

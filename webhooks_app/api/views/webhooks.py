@@ -384,8 +384,8 @@ def compute_etag(endpoint: Endpoint) -> str:
 def build_if_match_check(request: HttpRequest) -> Check | None:
     """Return a check for `If-Match` to run while the endpoint is locked, or None if none is needed.
 
-    Only strong ETags can match (RFC 9110, section 13.1.1). `*` matches any existing endpoint, and a malformed
-    header matches nothing.
+    `*` matches any existing endpoint, and a malformed header matches nothing. Unlike in RFC 9110, section
+    13.1.1, a weak tag can match. Compression makes a tag weak, but it identifies the same state.
     """
     header = request.META.get("HTTP_IF_MATCH")
     tags = [] if header is None else parse_etag_header(header)
@@ -394,7 +394,7 @@ def build_if_match_check(request: HttpRequest) -> Check | None:
 
     def check(endpoint: Endpoint, state: EndpointState) -> None:
         endpoint.state = state
-        if compute_etag(endpoint) not in tags:
+        if compute_etag(endpoint) not in (tag.removeprefix("W/") for tag in tags):
             raise ApiError("precondition_failed")
 
     return check

@@ -7,6 +7,8 @@ from difflib import get_close_matches
 from django.db.models import Q
 
 from ... import conf
+from ...core.chat.limits import find_limited_service
+from ...core.chat.responses import find_chat_target
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
 from ...core.retries.overrides import get_clamping_warnings
 from ...core.retries.rate import clamp_rate
@@ -23,9 +25,10 @@ from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
 from ...pipeline.scheduling.limits import get_shared_limits
 from ...tenancy import find_tenant_rate, get_tenancy_backend
-from .chat import get_chat_warnings
+from .chat import get_chat_warnings, has_default_rate
 from .fields import clean_policy, clean_policy_overrides
 from .filter_advice import RELEVANT_FIELDS, get_filter_warnings
+from .formats import SNAPSHOT
 from .owner import has_duplicate_url
 from .trimming import get_padded_id_warning
 
@@ -78,6 +81,31 @@ def collect_update_warnings(endpoint: Endpoint, changed: Collection[str]) -> lis
     if "url" in changed and has_duplicate_url(endpoint, _read_url(endpoint)):
         warnings.append(SAME_URL_WARNING)
     return warnings
+
+
+def get_override_warnings(previous: Endpoint, endpoint: Endpoint) -> Iterator[str]:
+    """Yield a warning if an update's explicit value has prevented or undone an automatic one.
+
+    A client that sends every field does this without meaning to.
+    """
+    has_left_chat = has_default_rate(previous) and find_chat_target(endpoint.url, endpoint.format) is None
+    if has_left_chat and endpoint.rate_limit == previous.rate_limit:
+        yield (
+            "The endpoint no longer posts to chat, but keeps the chat service's rate limit, because the "
+            "update included it. To remove the limit, set rate_limit to null."
+        )
+    has_lost_rate = previous.rate_limit and not endpoint.rate_limit
+    if has_lost_rate and find_limited_service(_read_url(endpoint), endpoint.format):
+        yield (
+            "The endpoint now has no rate limit, so the chat service may reject messages. A null rate_limit "
+            "selects the service's limit for a new endpoint, but removes the limit in an update."
+        )
+    has_lost_pin = previous.api_version and not endpoint.api_version
+    if has_lost_pin and endpoint.payload_mode == SNAPSHOT and conf.current().PIN_SNAPSHOT_ENDPOINTS:
+        yield (
+            "The endpoint is no longer pinned, so a new payload version can change its fields. A null "
+            "api_version pins a new snapshot endpoint, but removes the pin in an update."
+        )
 
 
 def _read_url(endpoint: Endpoint) -> str:

@@ -131,8 +131,8 @@ def reencrypt_authentication(public_id: str, stored: StoredCredentials | None) -
     return result
 
 
-def check_token_url(actor: Actor, data: object) -> None:
-    """Validate the OAuth token URL, if there is one.
+def check_token_url(actor: Actor, data: object, stored: StoredCredentials | None = None) -> None:
+    """Validate the OAuth token URL, if there is one and it differs from the stored one.
 
     This function waits for a DNS lookup, so call it before taking locks.
 
@@ -140,6 +140,9 @@ def check_token_url(actor: Actor, data: object) -> None:
     """
     oauth = data.get("oauth") if isinstance(data, Mapping) else None
     if not isinstance(oauth, Mapping) or "token_url" not in oauth:
+        return
+    stored_oauth = (stored or {}).get("oauth")
+    if stored_oauth and oauth["token_url"] == stored_oauth.get("token_url"):
         return
     try:
         validate_url(actor, oauth["token_url"])
@@ -218,11 +221,13 @@ def _clean_client_certificate(public_id: str, data: object, existing: StoredCred
     if isinstance(public_key, RSAPublicKey) and not MIN_RSA_BITS <= public_key.key_size <= MAX_RSA_BITS:
         raise InvalidValue(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
     expires_at = chain[0].not_valid_after_utc
-    if expires_at <= transactions.db_now(conf.current().DATABASE):
+    certificate = _serialize_certificates(chain)
+    is_new = certificate != existing.get("certificate")
+    if is_new and expires_at <= transactions.db_now(conf.current().DATABASE):
         raise InvalidValue(f"{path}/certificate", translatable("has expired"))
     encrypted = encrypt_credential(public_id, "key", key) if "key" in data else existing["sealed"]
     return {
-        "certificate": _serialize_certificates(chain),
+        "certificate": certificate,
         "expires_at": expires_at.isoformat(),
         "sealed": encrypted,
     }

@@ -74,6 +74,16 @@ def has_default_rate(endpoint: Endpoint) -> bool:
     return any(is_default_rate(service, rate) for service in services)
 
 
+def is_current_url(endpoint: Endpoint, url: object) -> bool:
+    """Return whether unvalidated input is the endpoint's URL. A secret URL can be masked or complete."""
+    if url == endpoint.url:
+        return True
+    try:
+        return bool(endpoint.sealed_url) and isinstance(url, str) and mask_url(url) == endpoint.url
+    except ValueError:
+        return False
+
+
 def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return validated `changes` with the format that a chat endpoint's new URL needs.
 
@@ -81,7 +91,7 @@ def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mappin
     equals `endpoint.url` and does not count as a change.
     """
     url = changes["url"]
-    if url == endpoint.url or (endpoint.sealed_url and mask_url(url) == endpoint.url):
+    if is_current_url(endpoint, url):
         return {**changes, "url": endpoint.url}
     chat_format = detect_chat_format(url)
     return {"format": chat_format, **changes} if chat_format and endpoint.format in CHAT_FORMATS else changes

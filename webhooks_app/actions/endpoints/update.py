@@ -1,12 +1,14 @@
 """Update the requested fields of an endpoint without overwriting concurrent changes to other fields."""
 
 from collections.abc import Collection, Mapping, Sequence
+from copy import copy
 from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple
 
 from ... import conf
 from ...core.addresses.ssrf import Target
+from ...core.events.envelope import format_timestamp
 from ...core.filters.conditions import format_filter
 from ...core.matching.subscriptions import find_uncovered_patterns
 from ...db import transactions
@@ -155,6 +157,8 @@ def update_endpoint(
     the URL can be changed only with `retarget_pending`, which sends them to the new URL. If URL_CHANGE is
     `disable`, a new URL disables the endpoint until a test succeeds.
 
+    A value that has not changed stays valid, even if its host no longer resolves or its time has passed.
+
     A new `ordering` applies to events that are fanned out from now on. A policy change closes the circuit
     breaker.
 
@@ -176,14 +180,13 @@ def update_endpoint(
     changes = trim_fields(changes)
     errors = ErrorCollector()
     _check_names(changes, errors)
-    if endpoint.pull and "url" in changes:
-        raise InvalidRequest([("url", "cannot be set for a pull endpoint; register another endpoint")])
-    if changes.get("url", endpoint.url) != endpoint.url:
-        # Check the permission before the URL, because the DNS lookup reveals which host names exist.
-        require_django_permissions(actor, {VIEW_EVENT})
-    # The DNS lookup can take seconds, so it runs before the locks are taken.
-    target = errors.check(validate_url, actor, changes["url"]) if "url" in changes else None
-    errors.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
+    if endpoint.pull and changes.get("url") == endpoint.url:
+        changes = {name: value for name, value in changes.items() if name != "url"}
+    # The DNS lookups can take seconds, so they run before the locks are taken.
+    target = _check_url(actor, endpoint, changes["url"], errors) if "url" in changes else None
+    errors.check(
+        authentication.check_token_url, actor, changes.get(authentication.FIELD), endpoint.authentication
+    )
     # Inspecting the pending deliveries is slow, so it also runs before the locks are taken. A delivery can be
     # created between this inspection and the lock, and another request can then unsubscribe from its type.
     # `event_types` includes the patterns that are subscribed now, so that the permission check still covers
@@ -194,8 +197,9 @@ def update_endpoint(
         with limit_query_time(actor, error_field=""):  # The backlog can be very large.
             event_types, has_earlier_events = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
-        previous_url = current.url
-        changes = changes if target is None else chat.resolve_url_change(current, changes)
+        previous = copy(current)
+        if target is not None or chat.is_current_url(current, changes.get("url")):
+            changes = chat.resolve_url_change(current, changes)
         changes = chat.apply_service_change(current, changes)
         url_change = _get_url_change(current, changes, target)
         columns = _clean_changes(current, changes, url_change, errors)
@@ -221,8 +225,22 @@ def update_endpoint(
         if url_change is not None:
             # The backoff from failures at the old URL does not apply to the new one.
             make_retries_due(actor, current)
-    chat.mask_attempt_urls(current, previous_url)
-    return UpdateResult(current, advice.collect_update_warnings(current, changes))
+    chat.mask_attempt_urls(current, previous.url)
+    warnings = advice.collect_update_warnings(current, changes)
+    return UpdateResult(current, [*warnings, *advice.get_override_warnings(previous, current)])
+
+
+def _check_url(actor: Actor, endpoint: Endpoint, url: Any, errors: ErrorCollector) -> Target | None:
+    """Return the URL's target, or None if it is not allowed. Only a new URL is looked up or gets an error."""
+    if endpoint.pull:
+        raise InvalidRequest([("url", "cannot be set for a pull endpoint; register another endpoint")])
+    if url != endpoint.url:
+        # Check the permission before the URL, because the DNS lookup reveals which host names exist.
+        require_django_permissions(actor, {VIEW_EVENT})
+    if chat.is_current_url(endpoint, url):
+        # The target is needed if another request changes the URL before this one has the lock.
+        return parse_stored_url(url)
+    return errors.check(validate_url, actor, url)
 
 
 def _stop_awaiting_receipts(endpoint: Endpoint, columns: Mapping[str, Any]) -> None:
@@ -244,9 +262,21 @@ def _clean_changes(
     if url_change is not None and _adds_origin(endpoint, url_change.target):
         check_headers_resubmitted(changes, endpoint.headers, errors)
         errors.check(authentication.check_credentials_resubmitted, changes, endpoint.authentication)
-    columns = clean_fields(changes, endpoint, errors)
+    columns = clean_fields(_omit_unchanged_expiry(endpoint, changes), endpoint, errors)
     errors.raise_if_any()
     _check_consistency(endpoint, columns, url_change.url if url_change else endpoint.url, errors)
+    return _select_changed(endpoint, columns)
+
+
+def _omit_unchanged_expiry(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Omit `expires_at` if it is the stored time, which may have passed. The REST API shows milliseconds."""
+    stored = endpoint.expires_at
+    if stored and changes.get("expires_at") in (stored, datetime.fromisoformat(format_timestamp(stored))):
+        return {name: value for name, value in changes.items() if name != "expires_at"}
+    return changes
+
+
+def _select_changed(endpoint: Endpoint, columns: Mapping[str, Any]) -> dict[str, Any]:
     # A malformed stored value is always rewritten. Filters are also compared as text, because `True == 1` in
     # Python.
     return {
@@ -265,7 +295,7 @@ def _check_consistency(
     errors.check(
         authentication.check_login_supported, url, columns.get(authentication.FIELD, endpoint.authentication)
     )
-    errors.check(check_personal_fields, columns, endpoint)
+    errors.check(check_personal_fields, _select_changed(endpoint, columns), endpoint)
     if endpoint.pull:
         check_pull_options(columns, errors)
     else:

@@ -213,7 +213,9 @@ class WebhookInput(StrictSerializer):
         max_length=200,
         allow_null=True,
         help_text="`latest` pins the webhook, so that it keeps receiving the current payload versions after "
-        "new versions are published. With null, the webhook always receives the newest versions. Setting "
+        "new versions are published. Sending `latest` again moves the pin to the newest versions. To keep "
+        "it, omit this field or send the value that you have read. "
+        "With null, the webhook always receives the newest versions. Setting "
         "`payload_mode` to `snapshot` pins the webhook automatically.",
     )
     source = Text(
@@ -312,6 +314,11 @@ class WebhookUpdate(WebhookInput):
         "v1/webhooks/{id}/resume.",
     }
     schema_keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
+    url = Text(
+        max_length=MAX_URL_LENGTH,
+        allow_blank=True,
+        help_text="The https URL to send events to. It can be empty only for a pull endpoint.",
+    )
     acknowledged_fields = Array(
         child=Text(max_length=MAX_PATH_LENGTH),
         max_length=MAX_ACKNOWLEDGED,

@@ -314,3 +314,13 @@ def test_refusal_to_send_ends_with_one_period(support):
     event_id = publish()
     text = text_of(support.post(send_url(event_id, add(filter=LARGE))))
     assert re.search(r"does not subscribe to this event[^.]*\. ", text)
+
+
+@in_both_lists
+def test_endpoints_at_one_host_have_distinct_names(support, model):
+    first = add("https://hooks.customer.com/orders")
+    other = add("https://hooks.customer.com/invoices", types=["invoice.*"])
+    publish(1001)
+    text = search(support, "order 1001", model)
+    assert f"hooks.customer.com (…{other.public_id[-5:]})" in text
+    assert (f"hooks.customer.com (…{first.public_id[-5:]})" in text) == (model == "delivery")

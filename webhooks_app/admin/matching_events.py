@@ -11,6 +11,7 @@ from ..actions.deliveries.outbox_events import MAX_SEARCHED_ENTRIES, search_outb
 from ..actions.deliveries.search import rank_match
 from ..db.outbox import is_outbox_searchable
 from ..models import Event
+from ..models.endpoint import mark_namesakes
 from . import display
 from .base import staff_actor
 from .delivery_list import DeliveryRow
@@ -75,6 +76,8 @@ def merge_with_deliveries(
     Return the context for the undelivered events that the page lacks, and the rows with problems first.
     """
     summaries = {summary.event.pk or summary.event.public_id: summary for summary in found["summaries"]}
+    outcomes = [outcome for summary in summaries.values() for outcome in summary.outcomes]
+    mark_namesakes([*(row.endpoint for row in rows if row.endpoint), *(row.endpoint for row in outcomes)])
     merged = [
         replace(row, summary=summaries.pop(row.event.replay_of or row.event.pk, None)) if row.event else row
         for row in rows

@@ -17,6 +17,7 @@ from ..actions.deliveries.reasons import Outcome, Reason
 from ..core.states import DELIVERED
 from ..exceptions import InvalidRequest
 from ..models import Endpoint, Event
+from ..models.endpoint import mark_namesakes
 from ..ops.outages import FailureExplainer
 from ..pages import texts
 from ..pages.deliveries import (
@@ -224,6 +225,7 @@ def summarize_events(request: HttpRequest, events: Sequence[Event]) -> list[Even
         return []
     site = display.current_site(request)
     page = list_outcomes(staff_actor(request), events, among=_select_endpoints(request))
+    mark_namesakes(outcome.endpoint for outcome in page.rows)
     names = load_tenant_names({event.tenant_id for event in events if event.tenant_id})
     is_complete = page.cursor is None
     is_broad = len(events) >= BROAD_SEARCH_EVENTS

@@ -259,3 +259,21 @@ def test_lists_name_an_event_by_its_owner(create, receiver, portal, admin_client
         admin_client.get(list_url("event")),
     ):
         assert "order.paid order/159" in text_of(page), page.wsgi_request.path
+
+
+def test_recovery_page_names_the_retries_that_are_about_to_happen(create, receiver, portal, admin_client):
+    endpoint = create()
+    path = f"/portal/{endpoint.public_id}/recover/"
+    fail(receiver, 6)
+    assert "about to be retried" not in portal.get(path).text
+    soon = timezone.now() + timedelta(seconds=30)
+    Delivery.objects.filter(pk=Delivery.objects.first().pk).update(due_at=soon)
+    text = text_of(portal.get(path))
+    assert "1 event is about to be retried" in text
+    assert "Recover 5" in text
+    Delivery.objects.update(due_at=soon)
+    for page in (portal.get(path), portal.post(path, {"since": "1h"})):
+        assert "6 events are about to be retried" in text_of(page)
+    assert "a recovery does not include: 6." in admin_client.get(verb_url(endpoint.pk, "recover")).text
+    endpoints.pause(endpoint)
+    assert "about to be retried" not in portal.get(path).text

@@ -8,8 +8,10 @@ from typing import Any
 
 from django import forms
 from django.http import HttpRequest, HttpResponse
+from django.utils import timezone
 from django.utils.http import urlencode
 
+from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
 from ..actions.deliveries.cancel import cancel_pending
@@ -20,10 +22,11 @@ from ..actions.endpoints.secrets import rotate_secret
 from ..actions.jobs.recover import count_recoverable
 from ..exceptions import ActionError
 from ..models import Endpoint
+from ..ops.undelivered.account import load_account
 from ..pages import texts
 from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
-from ..pages.recovery import build_missed_rows, list_recovery_presets, start_recovery
+from ..pages.recovery import build_missed_rows, count_imminent_retries, list_recovery_presets, start_recovery
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .customer_names import CustomerNames
 from .pages import Action, NewToken, Preset, render
@@ -67,6 +70,12 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
         )
         for preset in list_recovery_presets(actor, endpoint)
     ]
+
+
+def _describe_imminent_retries(endpoint: Endpoint) -> str:
+    count = count_imminent_retries(load_account(conf.current().DATABASE, endpoint, timezone.now()))
+    text = "Events that are about to be retried automatically, which a recovery does not include"
+    return f"{text}: {texts.format_number(count)}." if count else ""
 
 
 def _cancel_pending(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
@@ -204,6 +213,7 @@ ACTIONS = {
         form=RecoverForm,
         count=lambda actor, endpoint, values: count_recoverable(actor, endpoint, **values),
         presets=_build_recovery_presets,
+        note=_describe_imminent_retries,
         run=lambda actor, endpoint, values: start_recovery(actor, endpoint, **values),
     ),
     "cancel-open": Action(

@@ -68,6 +68,7 @@ class Action:
         count: Called like `run`, and returns the number of matching deliveries. If it is set, the page shows
             that number and asks for confirmation before it calls `run`.
         presets: Returns one-click choices to show above the form.
+        note: Returns a sentence about the object's state to show below the text, or an empty string.
         redirects_to_overview: Whether to redirect to the overview instead of the object afterwards.
         suggests_recovery: Whether the success message links to the endpoint's recovery page.
         shows_secret_hints: Whether to show the last characters of the endpoint's secrets.
@@ -81,6 +82,7 @@ class Action:
     form: type[forms.Form] = forms.Form
     count: Callable[[Actor, Any, dict[str, Any]], int] | None = None
     presets: Callable[[Actor, Any], list[Preset]] | None = None
+    note: Callable[[Any], str] | None = None
     redirects_to_overview: bool = False
     suggests_recovery: bool = False
     shows_secret_hints: bool = False
@@ -147,6 +149,7 @@ def handle_action_page(
         "title": action.title,
         "action_name": action.button,
         "text": text,
+        "note": action.note(obj) if action.note else "",
         "button": button,
         "counted": is_counted,
         "return_url": return_url,

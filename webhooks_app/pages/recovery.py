@@ -77,6 +77,13 @@ def build_recovery_offer(account: Account) -> RecoveryOffer | None:
     return RecoveryOffer(since, total, retries, other_pending, is_ready, advice)
 
 
+def count_imminent_retries(account: Account) -> int:
+    """Count the retrying events that a recovery skips, because they are sent within a minute anyway."""
+    if account.holds or account.is_suspended:
+        return 0
+    return max(0, account.retrying - account.later_retries)
+
+
 def start_recovery(
     actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None
 ) -> Job:

@@ -22,7 +22,13 @@ from ..pages import texts
 from ..pages.forms import add_action_errors
 from ..pages.jobs import build_progress_context
 from ..pages.live import live_view
-from ..pages.recovery import build_missed_rows, find_history_start, list_recovery_presets, start_recovery
+from ..pages.recovery import (
+    build_missed_rows,
+    count_imminent_retries,
+    find_history_start,
+    list_recovery_presets,
+    start_recovery,
+)
 from ..routing import reverse_url
 from .drafts import pop_draft
 from .endpoint_header import build_header_context, load_endpoint_account
@@ -61,8 +67,16 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         query_form = SinceForm(request.GET)
         failure_start = query_form.cleaned_data["since"] if query_form.is_valid() else None
         presets = list_recovery_presets(actor, endpoint, failure_start)
-    name = texts.get_endpoint_names(endpoint).label
-    return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, presets=presets)
+    return render(
+        request,
+        "recover",
+        endpoint=endpoint,
+        name=texts.get_endpoint_names(endpoint).label,
+        form=form,
+        total=total,
+        presets=presets,
+        imminent_retries=count_imminent_retries(load_endpoint_account(actor, endpoint)),
+    )
 
 
 def _is_expected(request: HttpRequest, total: int) -> bool:

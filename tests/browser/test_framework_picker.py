@@ -20,8 +20,8 @@ def test_picking_by_keyboard(scene, browser, live_server, width, has_scripts):
     with browser.new_context(base_url=live_server.url, **options) as context:
         page = Customer(context.new_page(), live_server.url).page
         scene.work()
-        page.goto("/portal/security/#verify")
-        page.keyboard.press("Tab")
+        page.goto("/portal/security/")
+        page.get_by_role("link", name="If your server rejects the signature").focus()
         page.keyboard.press("Tab")
         radios = page.get_by_role("radio").all()
         assert len(radios) == 10

@@ -115,6 +115,15 @@ def test_advice_depends_on_the_request_and_the_response(receiver, read_everywher
     assert find_pages(texts, "and the raw body") == (set(texts) if is_about_signature else set())
 
 
+@pytest.mark.parametrize(("status", "is_linked"), [(419, True), (422, True), (404, False)])
+def test_status_of_a_frameworks_csrf_protection_links_to_its_fix(receiver, visitor, status, is_linked):
+    receiver.status = status
+    customer = visitor("jo@acme")
+    page = read(customer, run_test(customer, create(receiver)))
+    assert ('#signature-problems">Check CSRF protection' in page) is is_linked
+    assert SECRET_ADVICE not in page
+
+
 def test_401_with_an_oauth_token_names_the_secret_and_the_scope(receiver, visitor):
     token = b'{"access_token": "abc", "token_type": "Bearer"}'
     receiver.on("token", Reply(200, headers={"Content-Type": "application/json"}, body=token))

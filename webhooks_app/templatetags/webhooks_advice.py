@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from ..pages.advice import FieldLink
 
 register = template.Library()
+# Laravel and Rails reject a request without a CSRF token with these statuses.
+_CSRF_CAUSES = ("status_419", "status_422")
 
 
 @register.simple_tag(takes_context=True)
@@ -29,6 +31,7 @@ def portal_fix_links(
         return ""
     groups = (
         _link_to_verification(context, endpoint) if is_signed else "",
+        _link_to_csrf_advice(context) if code in _CSRF_CAUSES else "",
         _link_to_fields(context, code, endpoint, is_test=is_test) if context.get("may_manage") else "",
     )
     return format_html_join(" · ", "{}", ((group,) for group in groups if group))
@@ -42,6 +45,11 @@ def _link_to_verification(context: RequestContext, endpoint: Endpoint) -> str:
     }
     arguments = ((url, endpoint.public_id, anchor, text) for anchor, text in sections.items())
     return format_html_join(" · ", '<a href="{}?endpoint={}#{}">{}</a>', arguments)
+
+
+def _link_to_csrf_advice(context: RequestContext) -> str:
+    url = reverse_url("webhooks_portal:security", request=context.request)
+    return format_html('<a href="{}#signature-problems">{}</a>', url, gettext("Check CSRF protection"))
 
 
 def _link_to_fields(context: RequestContext, code: str, endpoint: Endpoint, *, is_test: bool) -> str:

@@ -18,6 +18,7 @@ TOGETHER = (
     "tests/tasks/test_without_broker.py",
     "tests/compat/",
     "tests/connect/test_grid.py",
+    "tests/connect/transactions/",
     "tests/outages/",
     "tests/receivers/",
     "tests/transports/test_grid.py",

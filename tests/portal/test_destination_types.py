@@ -302,3 +302,20 @@ def test_secret_is_shown_only_for_signed_messages(editor, url, format_name, is_s
 def test_url_error_has_advice_for_a_broker(portal, kind, url, ending):
     (error,) = add(portal, kind, url=url, **LOGIN).context["form"].errors["url"]
     assert error.endswith(ending)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "kept"),
+    [
+        ("filter", '{"data.origin": "https://eu.shop.example", "data.seller": "sales@example.com"}', None),
+        ("description", "https://shop.example: ask sales@example.com", None),
+        ("description", "See https://shop.example or ask sales@example.com", None),
+        ("channels", "app://eu\nsales@example.com", None),
+        ("description", "https://shop:hush@example.com/in", "https://example.com/in"),
+        ("url", "https://shop:hu/sh@example.com/in", "https://example.com/in"),
+    ],
+)
+def test_switching_removes_credentials_only_from_urls(portal, settings, name, text, kept):
+    configure(settings, PORTAL_OPTIONS=["filters"])
+    page = submit(portal, portal.client.get(ADD), switch_to="kafka", **{name: text})
+    assert fields_of(page.text)[name] == (kept or text)

@@ -26,6 +26,9 @@ _PRIVATE_KEY: Final = re.compile(
 # matches a password that contains an unescaped "/", "?" or "#". Its lookahead excludes a colon that is
 # followed by a port number.
 URL_CREDENTIALS: Final = re.compile(r"\A([^/]*://)([^/?#]*|[^/?#:@\[]*:(?![0-9]*[/?#,])[^@]*)@")
+# The fields into which users paste a URL. In any other field, only text that is a whole URL counts as one.
+_URL_FIELDS: Final = ("url", "oauth_token_url", "username")
+_WHOLE_URL_WITH_CREDENTIALS: Final = re.compile(r"[A-Za-z][\w+.-]*://[^/?#\s:@]*:[^/?#\s]*@\S+")
 # A broker's connection string with a password in a place that URL_CREDENTIALS does not cover.
 _CONNECTION_STRING: Final = re.compile(r"(?i)(?!http).*(?::[^/:@]*@|password=|SharedAccessKey=)")
 _HEADER_INPUT: Final = re.compile(r"(header_\d+)_(name|value)")
@@ -42,6 +45,12 @@ _CONVENTIONAL_NAME: Final = re.compile(
 def remove_embedded_secrets(text: str) -> str:
     """Remove the credentials from a URL and the private keys from PEM text."""
     return URL_CREDENTIALS.sub(r"\1", _PRIVATE_KEY.sub("", text))
+
+
+def _remove_field_secrets(name: str, text: str) -> str:
+    if name in _URL_FIELDS or _WHOLE_URL_WITH_CREDENTIALS.fullmatch(trim(text)):
+        return remove_embedded_secrets(text)
+    return _PRIVATE_KEY.sub("", text)
 
 
 def move_private_key(data: QueryDict) -> None:
@@ -92,7 +101,7 @@ def remove_secrets(data: QueryDict) -> QueryDict:
         elif column == "value" and (not name or is_secret_input(name) or data.get(f"{row}_hidden")):
             continue
         elif not key.endswith(SECRET_SUFFIXES):
-            result.setlist(key, [remove_embedded_secrets(text) for text in texts])
+            result.setlist(key, [_remove_field_secrets(key, text) for text in texts])
     if data.get(EMPTY_PASSWORD):
         result.pop("basic_username", None)
     if has_secret_url(data):

@@ -273,3 +273,48 @@ def test_template_can_write_the_hidden_input_itself(visitor, settings, tmp_path,
     page = open_form(client, create(channels=["eu"]))
     assert page.status_code == 200
     assert save(client, page, events_typed="order.*").channels == ["eu"]
+
+
+def list_lost_options(page):
+    match = re.search(r"does not get these options of the original: (.*?)\.", page.text)
+    return match[1].split(", ") if match else []
+
+
+@pytest.mark.parametrize(
+    ("options", "lost", "lost_if_not_offered"),
+    [
+        ({}, [], []),
+        ({"ordering": "fifo"}, ["Ordering", "Maximum concurrent requests"], []),
+        ({"receipts": True, "min_in_flight": 5}, ["Minimum concurrent requests", "Receipts"], []),
+        ({"policy_overrides": {"breaker": False}}, ["Custom rules for retries and failures"], []),
+        ({"policy_overrides": {"waits": [60]}}, [], ["Custom rules for retries and failures"]),
+        ({"format": "cloudevents", "method": "PUT"}, [], ["Payload format", "HTTP method"]),
+        ({"batch": {"max_events": 5}, "signing": ["sha256"]}, [], ["Batches", "Signature schemes"]),
+    ],
+)
+def test_page_names_the_options_that_are_not_copied(visitor, settings, options, lost, lost_if_not_offered):
+    client = visitor("jo@acme")
+    original = create(**options)
+    page = open_form(client, original)
+    assert list_lost_options(page) == lost
+    copy = save(client, page)
+    assert (copy.ordering, copy.max_in_flight, copy.receipts) == ("none", 100, False)
+    configure(settings, PORTAL_OPTIONS=[])
+    assert list_lost_options(open_form(client, original)) == lost + lost_if_not_offered
+
+
+@pytest.mark.parametrize(
+    ("options", "titles"),
+    [
+        ({}, []),
+        ({"format": "cloudevents"}, ["Advanced options", "More options", "Request format"]),
+        (
+            {"headers": [{"name": "Authorization", "value": "Bearer a"}, {"name": "X-Team", "value": "a"}]},
+            ["Advanced options", "Authentication", "Custom headers"],
+        ),
+    ],
+)
+def test_only_sections_that_need_attention_are_open(visitor, options, titles):
+    page = open_form(visitor("jo@acme"), create(**options))
+    form = page.text.partition("Events to send")[2]
+    assert re.findall(r"<details[^>]* open\s*>\s*<summary>\s*<b>(.*?)</b>", form) == titles

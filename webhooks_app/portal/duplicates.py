@@ -13,9 +13,11 @@ from django.http import QueryDict
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_forbidden_types, get_offered_types
 from ..actions.endpoints.chat import has_default_rate
+from ..actions.endpoints.declarations import CREATION_FIELDS, derive_defaults, get_base_policy
 from ..actions.endpoints.formats import LATEST, SNAPSHOT, THIN, get_current_versions, remove_personal_paths
 from ..actions.endpoints.keys import get_current_schemes, load_active_keys
 from ..core.formats.chat import CHAT_FORMATS
@@ -30,7 +32,7 @@ from ..pages.endpoint_form.delivery import FormatSection, RateLimitSection
 from ..pages.endpoint_form.filters import FiltersSection
 from ..pages.endpoint_form.form import EndpointForm
 from ..pages.endpoint_form.headers import HeadersSection
-from ..pages.endpoint_form.retries import RetriesSection
+from ..pages.endpoint_form.retries import OverrideField, RetriesSection
 
 if TYPE_CHECKING:
     from .forms import CustomerEndpointForm
@@ -57,6 +59,23 @@ _RESTRICTION_LABELS: Final = {
     "fields": gettext_lazy("Selected payload fields only, without personal data"),
     "expires_at": gettext_lazy("Expiry date"),
 }
+# The arguments that a copy gets only if the form can submit them.
+_OPTION_LABELS: Final = {
+    "ordering": gettext_lazy("Ordering"),
+    "max_in_flight": gettext_lazy("Maximum concurrent requests"),
+    "min_in_flight": gettext_lazy("Minimum concurrent requests"),
+    "receipts": gettext_lazy("Receipts"),
+    "dead_letter_to": gettext_lazy("Dead-letter endpoint"),
+    "batch": gettext_lazy("Batches"),
+    "format": gettext_lazy("Payload format"),
+    "method": gettext_lazy("HTTP method"),
+    "source": gettext_lazy("CloudEvents source"),
+    "signing": gettext_lazy("Signature schemes"),
+    "policy": gettext_lazy("Retry policy"),
+    "policy_overrides": gettext_lazy("Custom rules for retries and failures"),
+    "external_id": gettext_lazy("External ID"),
+    "metadata": gettext_lazy("Metadata"),
+}
 
 
 def build_draft(source: EndpointForm, blank: EndpointForm, original: Endpoint) -> QueryDict:
@@ -82,12 +101,18 @@ def build_draft(source: EndpointForm, blank: EndpointForm, original: Endpoint) -
         values |= {"rate_limit": None, "burst": None}
     draft = QueryDict(mutable=True)
     for name, value in values.items():
-        items = value if isinstance(value, list) else [value]
-        field = blank.fields.get(name)
-        is_offered = not isinstance(field, forms.ChoiceField) or all(map(field.valid_value, items))
-        if value is not None and is_offered:
-            draft.setlist(name, [str(item) for item in items])
+        if value is not None and _accepts(blank.fields.get(name), value):
+            draft.setlist(name, [str(item) for item in _as_list(value)])
     return draft
+
+
+def _as_list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def _accepts(field: forms.Field | None, value: object) -> bool:
+    """Return False if the field has choices, and the value is not among them."""
+    return not isinstance(field, forms.ChoiceField) or all(map(field.valid_value, _as_list(value)))
 
 
 def _has_replaceable_rate(original: Endpoint) -> bool:
@@ -158,16 +183,67 @@ class DuplicateSection(Section[Endpoint]):
         return texts.get_endpoint_names(self._original).label
 
     @cached_property
+    def _omitted_sections(self) -> list[Section[Endpoint]]:
+        source = EndpointForm(None, actor=self.form.actor, instance=self._original)
+        return [
+            section
+            for section in source.sections
+            if (isinstance(section, HeadersSection) and section.summary)
+            or (isinstance(section, CredentialsSection) and (section.summary or section.stored))
+        ]
+
+    @property
     def omitted(self) -> list[str]:
         """The titles of the sections in which the original has credentials or headers."""
-        source = EndpointForm(None, actor=self.form.actor, instance=self._original)
-        titles = []
-        for section in source.sections:
-            if isinstance(section, HeadersSection) and section.summary:
-                titles.append(f"{section.title} ({section.summary})")
-            elif isinstance(section, CredentialsSection) and (section.summary or section.stored):
-                titles.append(str(section.title))
-        return titles
+        return [
+            f"{section.title} ({section.summary})"
+            if isinstance(section, HeadersSection)
+            else str(section.title)
+            for section in self._omitted_sections
+        ]
+
+    def list_notable_fields(self) -> list[str]:
+        """Return the fields that differ from their defaults, and those that must be entered again."""
+        form = self.form
+        # A blank form has no value for these, because their defaults depend on the policy.
+        defaults = {name: self._defaults[name] for name in ("format", "signing")}
+        return [
+            *(name for name in form.restored_fields if form.initial[name] != defaults.get(name)),
+            *(name for section in self._omitted_sections for name in section.fields),
+        ]
+
+    def _can_submit(self, name: str, value: object) -> bool:
+        return name in self.form.fields and _accepts(self.form.fields[name], value)
+
+    @cached_property
+    def _defaults(self) -> Values:
+        """The options that the copy gets unless the form submits them."""
+        original = self._original
+        values = {name: field.default for name, field in CREATION_FIELDS.items()}
+        values["url"] = original.url or None
+        values["policy"] = original.policy if self._can_submit("policy", original.policy) else None
+        values = derive_defaults(values)
+        values["signing"] = list(get_base_policy(values).default_signing)
+        values["source"] = conf.current().event_source
+        return values
+
+    @cached_property
+    def lost_options(self) -> list[str]:
+        """The labels of the original's options that differ from their defaults, and are not copied."""
+        original = self._original
+        values = {name: getattr(original, name) for name in _OPTION_LABELS if name != "signing"}
+        values["signing"] = list(get_current_schemes(load_active_keys(original)))
+        shown = {field.path for field in self.form.fields.values() if isinstance(field, OverrideField)}
+        values["policy_overrides"] = original.policy_overrides.keys() - shown
+        if original.format in CHAT_FORMATS:  # The copy's URL selects its chat format.
+            values["format"] = None
+        return [
+            str(label)
+            for name, label in _OPTION_LABELS.items()
+            if values[name]
+            and values[name] != self._defaults[name]
+            and not self._can_submit(name, values[name])
+        ]
 
     @cached_property
     def fixed_restrictions(self) -> list[str]:

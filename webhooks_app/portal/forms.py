@@ -91,6 +91,9 @@ class CustomerEndpointForm(EndpointForm):
                 kwargs["options"].discard("certificates")
         super().__init__(data, **kwargs)
         self.initial[TYPE_FIELD] = type_name if self.chosen_type else ""
+        for section in self.sections:
+            if isinstance(section, DuplicateSection) and not self.is_bound:
+                self.restored_fields = section.list_notable_fields()
         chosen = self.chosen_type
         if chosen and chosen.broker is self.broker and not self.is_pull:
             field = self.fields["url"]

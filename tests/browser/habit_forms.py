@@ -151,3 +151,11 @@ FORMS = {
         page_url("endpoint", endpoint.pk), "form[action$='/test/'] button", sends=True, is_repeatable=True
     ),
 }
+SETTINGS_FORMS = ("settings", "admin settings")
+EDITING_FORMS = (
+    *SETTINGS_FORMS,
+    "rotate secret",
+    "rotate token",
+    "admin rotate secret",
+    "admin rotate token",
+)

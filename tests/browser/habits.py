@@ -66,6 +66,7 @@ class Tab:
     Attributes:
         texts: The text of each page that has appeared since the form was first submitted.
         shown: What the form showed at that time.
+        while_open: Called when the form has been filled in.
     """
 
     def __init__(self, page, server):
@@ -74,8 +75,9 @@ class Tab:
         self._session = page.context.new_cdp_session(page)
         self.start(None)
 
-    def start(self, form):
+    def start(self, form, while_open=lambda: None):
         self.form = form
+        self.while_open = while_open
         self.texts = []
         self.shown = None
         self.server.allows_cache = False
@@ -132,6 +134,7 @@ class Tab:
         self.visit(self.form.path)
         self.form.fill(self)
         self.evaluate("window.isFilled = true")
+        self.while_open()
 
     def return_to_form(self, steps):
         """Go through the history, and fill in the form again if the browser has discarded all input."""

@@ -362,9 +362,8 @@ def test_stale_form_does_not_overwrite_newer_changes(customer_client: Client) ->
     url = f"{ROOT}{endpoint.public_id}/settings/"
     stale = form(customer_client, url, description="Mine")
     update_endpoint(rows.OPERATOR, endpoint, {"events": ["order.sent"]})
-    assert "This item has changed since you opened the page" in text_of(customer_client.post(url, stale))
+    assert customer_client.post(url, stale).status_code == 302
     assert Endpoint.objects.get().events == ["order.sent"]
-    customer_client.post(url, form(customer_client, url, description="Mine"))
     assert Endpoint.objects.get().description == "Mine"
 
 

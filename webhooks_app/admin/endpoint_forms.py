@@ -5,7 +5,7 @@ from typing import Any
 from ..models import Endpoint
 from ..pages.endpoint_form.form import ADVANCED_SECTIONS, BASIC_SECTIONS, EndpointForm
 from . import endpoint_sections as sections
-from .forms import OUTDATED_FORM_MESSAGE, MergingForm
+from .forms import OUTDATED_FORM_MESSAGE, AdminMergingForm
 
 _ADVANCED_SECTIONS = (
     *ADVANCED_SECTIONS,
@@ -34,7 +34,7 @@ class RegisterForm(EndpointForm):
         return super().clean()
 
 
-class UpdateForm(EndpointForm, MergingForm[Endpoint]):
+class UpdateForm(AdminMergingForm[Endpoint], EndpointForm):
     """The form for an existing endpoint."""
 
     basic_section_classes = (sections.EnabledSection, *BASIC_SECTIONS)

@@ -80,8 +80,9 @@ class EndpointOwnerSection(OwnerSection):
 class EnabledSection(Section[Endpoint]):
     """Whether the endpoint is enabled."""
 
-    # Browsers do not submit an unchecked checkbox, so treat the section as submitted even without its field.
-    is_submitted = True
+    def is_in(self, data: Data) -> bool:
+        """Return True, because browsers do not submit an unchecked checkbox."""
+        return True
 
     def get_fields(self) -> Fields:
         """Return the fields."""

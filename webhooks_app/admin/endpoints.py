@@ -1,6 +1,7 @@
 """Admin for endpoints. All changes go through `actions` instead of `Model.save()`."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from django import forms
@@ -27,6 +28,7 @@ from ..models.endpoint import FAILING, WORKED
 from ..ops.holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
 from ..ops.overview import build_other_filters, needs_attention
 from ..pages import texts
+from ..pages.endpoint_form.merging import check_revision
 from ..pages.submissions import AlreadySubmitted
 from ..pages.texts import format_number
 from ..pages.webhook import build_endpoint_rows
@@ -54,6 +56,7 @@ from .event_types import render_event_types_page
 from .pages import (
     ALREADY_SUBMITTED,
     handle_action_page,
+    reject_duplicate,
     render,
     render_keys_page,
     render_sectioned_form,
@@ -254,22 +257,17 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             instance=endpoint,
             focus=request.GET.get("field", ""),
         )
-        if form.is_valid():
-            changes = form.changes
-            try:
-                if changes:
-                    for warning in update_endpoint(staff_actor(request), endpoint, changes).warnings:
-                        messages.warning(request, warning)
-                    self.log_change(request, endpoint, [{"changed": {"fields": sorted(changes)}}])
-            except ActionError as error:
-                form.add_action_error(error)
-            else:
-                if changes and form.chooses_teams:
-                    messages.info(request, form.describe_teams_choice())
-                # The form may have been submitted twice, so the message does not deny a change.
-                outcome = "was changed" if changes else "already has these settings"
-                messages.success(request, f"The endpoint {outcome}.")
+        try:
+            if form.has_conflicts:  # The other change may be this very submission.
+                reject_duplicate(request)
+            if form.is_valid():
+                self._save_changes(request, form, endpoint)
                 return self.response_post_save_change(request, endpoint)
+        except ActionError as error:
+            form.add_action_error(error)
+        except AlreadySubmitted:
+            messages.warning(request, ALREADY_SUBMITTED)
+            return self.response_post_save_change(request, endpoint)
         attach_health([endpoint])
         summary_fields = (
             ("id_display", "status_display"),
@@ -285,6 +283,21 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             ("Secrets", {"fields": ("secrets_display",)}),
         )
         return render_sectioned_form(self, request, form, fieldsets, editable=is_editable)
+
+    def _save_changes(self, request: HttpRequest, form: UpdateForm, endpoint: Endpoint) -> None:
+        if not form.changes:
+            # The form may have been submitted twice, so the message does not deny a change.
+            messages.success(request, "The endpoint already has these settings.")
+            return
+        check = partial(check_revision, endpoint.revision)
+        with submit_once(request, released_by=Exception):
+            result = update_endpoint(form.actor, endpoint, form.changes, check=check)
+        for warning in result.warnings:
+            messages.warning(request, warning)
+        self.log_change(request, endpoint, [{"changed": {"fields": sorted(form.changes)}}])
+        if form.chooses_teams:
+            messages.info(request, form.describe_teams_choice())
+        messages.success(request, "The endpoint was changed.")
 
     def _get_endpoint_or_404(self, request: HttpRequest, object_id: str) -> Endpoint:
         endpoint: Endpoint | None = self.get_object(request, object_id)

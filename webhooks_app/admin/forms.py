@@ -7,7 +7,8 @@ from typing import Any
 from django import forms
 
 from .. import conf
-from ..pages.endpoint_form.base import M, SectionedForm, Values
+from ..pages.endpoint_form.base import M, Values
+from ..pages.endpoint_form.merging import FINGERPRINTS_FIELD, MergingForm
 from ..pages.forms import TrimMixin
 from ..tenancy import find_tenants, load_tenant_names
 
@@ -36,25 +37,18 @@ class TenantInput(forms.TextInput):
         return {**context, "tenants": [(each, names.get(each, "")) for each in tenant_ids]}
 
 
-class MergingForm(SectionedForm[M]):
-    """An edit form that does not undo changes that other users made after the page was loaded.
+class AdminMergingForm(MergingForm[M]):
+    """Also accepts a page that release 0.12.0 or earlier has rendered.
 
-    The page carries a fingerprint (a short hash) of each setting's name and value. When the form is
-    submitted, the fingerprints show which settings this user has changed, and which have changed in the
-    database.
+    Such a page has a fingerprint of each of the action's arguments, instead of each setting.
     """
 
-    # The fingerprints of the settings at the time that the page was loaded, separated by spaces.
-    initial_fingerprints = forms.CharField(widget=forms.HiddenInput, required=False)
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        fingerprints = (_fingerprint(name, value) for name, value in self.stored_values().items())
-        self.initial["initial_fingerprints"] = " ".join(fingerprints)
-
     def find_changes(self) -> Values:
-        """Return the settings that this user changed. Add an error for any that another user also changed."""
-        initial_fingerprints, stored = self.cleaned_data["initial_fingerprints"].split(), self.stored_values()
+        """Return the arguments that this user changed."""
+        if self.is_merged:
+            return super().find_changes()
+        initial_fingerprints = self.cleaned_data[FINGERPRINTS_FIELD].split()
+        stored = self.stored_values()
         if not initial_fingerprints:
             self.add_error(None, OUTDATED_FORM_MESSAGE)
             return {}

@@ -11,7 +11,7 @@ from ..pages.endpoint_form.credentials import CertificatesSection, LoginSection
 from ..pages.endpoint_form.fields import PublicTextField, SelectField, TextField, get_reference_help
 from ..pages.endpoint_form.secrets import move_private_key
 from ..topics.base import EARLIEST, LATEST
-from .forms import MergingForm, TenantInput
+from .forms import AdminMergingForm, TenantInput
 
 
 class TopicSection(Section[TopicSubscription]):
@@ -100,7 +100,7 @@ class CreateSubscriptionForm(SubscriptionForm):
     basic_section_classes = (TopicSection, TopicLoginSection, RecordsSection)
 
 
-class UpdateSubscriptionForm(SubscriptionForm, MergingForm[TopicSubscription]):
+class UpdateSubscriptionForm(AdminMergingForm[TopicSubscription], SubscriptionForm):
     """The form for an existing subscription."""
 
     basic_section_classes = (RecordsSection, TopicLoginSection)

@@ -67,8 +67,7 @@ def submit_once(
         return
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
-    submitted = sorted(item for item in request.POST.lists() if item[0] not in _IGNORED_FIELDS)
-    fingerprint = _hash(request.path, submitted)
+    fingerprint = _hash_input(request)
     # During an upgrade, the processes of earlier releases use the token's key too.
     key = f"form:{fingerprint}" if allow_edits else f"portal:{quote(token)[:64]}"
     rows = IdempotencyRecord.objects.using(alias).filter(caller=caller, key=key)
@@ -98,6 +97,18 @@ def submit_once(
     except released_by:
         rows.delete()
         raise
+
+
+def reject_duplicate(request: HttpRequest, caller: str) -> None:
+    """Raise AlreadySubmitted if `submit_once()` has run for this input. The form must allow edits."""
+    rows = IdempotencyRecord.objects.using(conf.current().DATABASE)
+    if rows.filter(caller=caller, key=f"form:{_hash_input(request)}").exists():
+        raise AlreadySubmitted("", is_edited=False)
+
+
+def _hash_input(request: HttpRequest) -> str:
+    submitted = sorted(item for item in request.POST.lists() if item[0] not in _IGNORED_FIELDS)
+    return _hash(request.path, submitted)
 
 
 def _hash(*values: object) -> str:

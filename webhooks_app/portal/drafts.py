@@ -11,6 +11,7 @@ from django.http import HttpRequest, HttpResponse, QueryDict
 from django.views.decorators.csrf import csrf_protect
 
 from ..pages.endpoint_form.form import SWITCH_PARAMETER
+from ..pages.endpoint_form.merging import FINGERPRINTS_FIELD
 from ..pages.endpoint_form.secrets import remove_secrets
 from ..routing import reverse_url
 from . import embedding, form_marks, link_drafts
@@ -28,6 +29,7 @@ _EXCLUDED_FIELDS: Final = {
     form_marks.FIELD_NAME,
     "once",
     "seen",
+    FINGERPRINTS_FIELD,
     "check",
     "confirmed",
     "auth_method",

@@ -32,6 +32,7 @@ from ..pages.endpoint_form.delivery import (
 from ..pages.endpoint_form.events import EventsSection
 from ..pages.endpoint_form.filters import PREVIEW_PARAMETER
 from ..pages.endpoint_form.form import ADVANCED_SECTIONS, BASIC_SECTIONS, SWITCH_PARAMETER, EndpointForm
+from ..pages.endpoint_form.merging import MergingForm
 from ..pages.endpoint_form.offer import get_portal_offer
 from ..pages.endpoint_form.retries import RetriesSection
 from ..pages.forms import TimestampField, TrimMixin
@@ -144,10 +145,26 @@ class CustomerEndpointForm(EndpointForm):
         return values
 
 
-def build_endpoint_form(
-    request: HttpRequest, actor: Actor, endpoint: Endpoint | None = None
-) -> CustomerEndpointForm:
-    """Return the form that adds, duplicates or edits an endpoint, with the options that the project offers.
+class SettingsForm(MergingForm[Endpoint], CustomerEndpointForm):
+    """The form for an existing endpoint."""
+
+
+def build_settings_form(request: HttpRequest, actor: Actor, endpoint: Endpoint) -> SettingsForm:
+    """Return the form that edits an endpoint, with the options that the project offers."""
+    return SettingsForm(
+        request.POST or None,
+        actor=actor,
+        options=conf.current().PORTAL_OPTIONS,
+        offer=get_portal_offer(),
+        instance=endpoint,
+        draft=pop_draft(request),
+        type_name=endpoint.kind,
+        focus=request.GET.get("field", ""),
+    )
+
+
+def build_endpoint_form(request: HttpRequest, actor: Actor) -> CustomerEndpointForm:
+    """Return the form that adds or duplicates an endpoint, with the options that the project offers.
 
     Raises:
         InvalidRequest: The original of a copy has expired.
@@ -157,7 +174,7 @@ def build_endpoint_form(
         CustomerEndpointForm, actor=actor, options=conf.current().PORTAL_OPTIONS, offer=get_portal_offer()
     )
     draft = pop_draft(request)
-    original = None if endpoint else _find_original(request, actor, draft)
+    original = _find_original(request, actor, draft)
     if original and not request.POST:
         source = build_form(None, instance=original)
         blank = build_form(None, type_name=original.kind, wants_pull=original.pull)
@@ -171,10 +188,9 @@ def build_endpoint_form(
                 draft.setdefault(name, copied.get(name, ""))
     return build_form(
         request.POST or None,
-        instance=endpoint,
         original=original,
         draft=draft,
-        type_name=endpoint.kind if endpoint else request.GET.get(TYPE_FIELD, ""),
+        type_name=request.GET.get(TYPE_FIELD, ""),
         wants_pull="pull" in request.GET,
         focus=request.GET.get("field", ""),
     )

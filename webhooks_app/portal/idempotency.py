@@ -29,6 +29,11 @@ def submit_once(
     return submissions.submit_once(request, caller, allow_edits=allow_edits, released_by=released_by)
 
 
+def reject_duplicate(request: HttpRequest, actor: Actor) -> None:
+    """Raise AlreadySubmitted if the actor's account has already submitted this input."""
+    submissions.reject_duplicate(request, get_account(actor).digest)
+
+
 def find_first_result(actor: Actor, duplicate: submissions.AlreadySubmitted) -> Endpoint | None:
     """Return the endpoint that the first submission has added or changed, if that is known."""
     return visible_endpoints(actor).filter(public_id=duplicate.endpoint_id).first()

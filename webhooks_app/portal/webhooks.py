@@ -20,8 +20,8 @@ from ..actions.endpoints.secret_hints import list_secret_hints
 from ..actions.endpoints.update import update_endpoint
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.ids import parse_id
-from ..exceptions import ActionError, Conflict, NotFound
-from ..models import Endpoint, EndpointState
+from ..exceptions import ActionError, NotFound
+from ..models import Endpoint
 from ..models.endpoint import FAILING
 from ..ops.health import EndpointStatus, get_account_status
 from ..ops.holds import DISABLED
@@ -29,6 +29,7 @@ from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
 from ..ops.undelivered.account import Account
 from ..pages import texts
+from ..pages.endpoint_form.merging import check_revision
 from ..pages.live import live_view, watch_endpoints, watch_states
 from ..pages.webhook import (
     build_endpoint_rows,
@@ -42,8 +43,8 @@ from .deliveries import render_list
 from .delivery_filters import DeliveryFilterForm
 from .endpoint_header import build_header_context, load_endpoint_account
 from .errors import describe_error
-from .forms import build_endpoint_form
-from .idempotency import submit_once
+from .forms import build_settings_form
+from .idempotency import reject_duplicate, submit_once
 from .page import customer_view, render
 from .replay import replay_selected
 
@@ -146,19 +147,24 @@ def _build_banner_context(actor: Actor, account: Account) -> dict[str, Any]:
 def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show and process an endpoint's settings form."""
     endpoint = get_endpoint(actor, id)
-    form = build_endpoint_form(request, actor, endpoint)
-    # The hidden input `seen` holds the endpoint's revision at the time that the form was loaded. A form with
-    # errors keeps that revision, so that the next submission still detects a concurrent edit.
+    form = build_settings_form(request, actor, endpoint)
+    if form.has_conflicts:  # The other change may be this very submission.
+        reject_duplicate(request, actor)
+    # The hidden input `seen` holds the endpoint's revision at the time that the form was loaded. It protects
+    # a form without fingerprints, from an earlier release or a project's template. A form with errors keeps
+    # that revision, so that the next submission still detects a concurrent edit.
     revision = request.POST.get("seen", get_revision(endpoint))
     if form.is_valid():
+        check = partial(check_revision, endpoint.revision if form.is_merged else request.POST.get("seen"))
         try:
             if form.changes:
                 # The revision keeps a retry from saving twice.
                 with submit_once(request, actor, released_by=Exception):
-                    update_endpoint(actor, endpoint, form.changes, check=partial(_check_revision, request))
+                    update_endpoint(actor, endpoint, form.changes, check=check)
         except ActionError as error:
             form.add_action_error(error, summary=" ".join(describe_error(error)))
             if error.code == "conflict":  # The user has now been warned, so accept the next submission.
+                form.has_conflicts = True
                 revision = get_revision(endpoint)
         else:
             url = reverse_url("webhooks_portal:settings", [id], request=request)
@@ -173,12 +179,6 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         "secret_hints": list_secret_hints(actor, endpoint),
     }
     return render(request, "settings", form=form, **context)
-
-
-def _check_revision(request: HttpRequest, endpoint: Endpoint, state: EndpointState) -> None:
-    """Raise Conflict if the endpoint has changed since the form was loaded."""
-    if request.POST.get("seen") != get_revision(endpoint):
-        raise Conflict("this endpoint has changed since the form was loaded")
 
 
 def get_revision(endpoint: Endpoint) -> str:

@@ -165,6 +165,12 @@ class AuthenticationSection(CredentialsSection):
         """Return the saved method and the public OAuth settings."""
         return {**super().get_initial(), "auth_method": self._stored_method}
 
+    def get_stored_secrets(self) -> object:
+        """Return the stored Authorization header or the encrypted client secret."""
+        if self._stored_method in ("basic", "bearer"):
+            return list(filter(is_authorization, self.edited.headers))
+        return super().get_stored_secrets()
+
     @property
     def methods(self) -> dict[str, list[forms.BoundField]]:
         """The fields of each method."""

@@ -6,6 +6,7 @@ identifies an invalid argument by a path such as `headers/0/value`.
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
 
 from django import forms
@@ -29,6 +30,20 @@ Values = dict[str, Any]
 Fields = dict[str, forms.Field]
 # The model of the object that a form edits.
 M = TypeVar("M")
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """One field, or several that make sense only together. Concurrent edits are merged by setting.
+
+    Attributes:
+        secrets: The stored form of the secrets that the fields do not show, as JSON data.
+        other_inputs: The names of further inputs that the fields' widgets read.
+    """
+
+    fields: Fields
+    secrets: object = None
+    other_inputs: Sequence[str] = ()
 
 
 class Section(Generic[M]):
@@ -79,6 +94,10 @@ class Section(Generic[M]):
         """
         values.update({name: data[name] for name in self.fields})
 
+    def list_settings(self) -> list[Setting]:
+        """Return the settings. By default, each visible field is one."""
+        return [Setting({name: field}) for name, field in self.fields.items() if not field.widget.is_hidden]
+
     def applies_to(self, broker: Broker) -> bool:
         """Return whether the section's settings have an effect on a broker's messages."""
         return True
@@ -93,10 +112,14 @@ class Section(Generic[M]):
         """The fields to render."""
         return [self.form[name] for name in self.fields]
 
+    def is_in(self, data: Mapping[str, Any]) -> bool:
+        """Return whether input contains any of this section's fields. A custom template may omit them."""
+        return any(name in data for name in self.fields)
+
     @property
     def is_submitted(self) -> bool:
-        """Whether the request contains any of this section's fields. A custom template may omit them."""
-        return any(name in self.form.data for name in self.fields)
+        """Whether the request contains this section."""
+        return self.form.is_bound and self.is_in(self.form.data)
 
     @property
     def is_open(self) -> bool:

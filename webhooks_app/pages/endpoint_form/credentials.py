@@ -13,7 +13,7 @@ from ...actions.endpoints.authentication import redact_authentication
 from ...actions.endpoints.trust_policy import get_trust_policy
 from ...destinations.broker import Broker
 from ...models import Endpoint, TopicSubscription
-from .base import Data, Fields, Section, Values
+from .base import Data, Fields, Section, Setting, Values
 from .fields import PublicTextField, SecretField, TextField, get_reference_help
 
 if TYPE_CHECKING:
@@ -48,6 +48,15 @@ class CredentialsSection(Section[Any]):
     def get_initial(self) -> Values:
         """Return the saved values."""
         return {name: self.stored.get(key) for name, key in self.keys_by_field.items() if name in self.fields}
+
+    def list_settings(self) -> list[Setting]:
+        """Return one setting, because a secret belongs to the values beside it."""
+        return [Setting(self.fields, self.get_stored_secrets())]
+
+    def get_stored_secrets(self) -> object:
+        """Return the encrypted secret of the part, if any."""
+        part = (self.edited.authentication or {}).get(self.part)
+        return part.get("sealed") if isinstance(part, Mapping) else None
 
     def build_part(self, data: Data) -> dict[str, Any]:
         """Return the part without blank values. If a secret is omitted, the action keeps the saved secret."""
@@ -106,6 +115,12 @@ class CertificatesSection(CredentialsSection):
             "ca_certificates": ca_certificates.strip(),
         }
 
+    def list_settings(self) -> list[Setting]:
+        """Return the client certificate with its key, and the CA certificates."""
+        pair = {name: self.fields[name] for name in self.keys_by_field}
+        authorities = {"ca_certificates": self.fields["ca_certificates"]}
+        return [Setting(pair, self.get_stored_secrets()), Setting(authorities)]
+
     @property
     def summary(self) -> str:
         """The expiry date of the client certificate, or a note that CA certificates are saved."""
@@ -157,6 +172,11 @@ class LoginSection(CredentialsSection):
         if self.stored:
             fields["remove_login"] = forms.BooleanField(label=_("Remove these credentials"), required=False)
         return fields
+
+    def list_settings(self) -> list[Setting]:
+        """Return one setting, whose fields are the same with and without saved credentials."""
+        fields = {**self.fields, "remove_login": forms.BooleanField()}
+        return [Setting(fields, self.get_stored_secrets())]
 
     def get_password_help(self) -> str:
         """Return the help text of the password field."""

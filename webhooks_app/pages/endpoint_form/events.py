@@ -18,7 +18,7 @@ from ...destinations.published_types import publish_event_type
 from ...event_types import EventType, event_types, is_retired
 from ...event_types.published import PublishedType
 from ...models import Endpoint
-from .base import Data, Fields, Section, Values
+from .base import Data, Fields, Section, Setting
 
 if TYPE_CHECKING:
     from .form import EndpointForm
@@ -59,6 +59,22 @@ class _EventsWidget(forms.Widget):
         text = " ".join([*data.getlist(name), data.get(f"{name}_typed", "")])
         return list(dict.fromkeys(filter(None, map(trim, text.replace(",", " ").split()))))
 
+    def value_omitted_from_data(self, data: Any, files: Any, name: str) -> bool:
+        return False
+
+
+class _EventsField(forms.Field):
+    """Event patterns in a fixed order, so that a different order does not count as a change."""
+
+    widget = _EventsWidget
+
+    def to_python(self, value: Any) -> list[str]:
+        events = value or []
+        if ALL_EVENTS_PATTERN in events:
+            return [ALL_EVENTS_PATTERN]
+        positions = {event_type.name: index for index, event_type in enumerate(event_types())}
+        return sorted(events, key=lambda name: (positions.get(name, len(positions)), name))
+
 
 class EventsSection(Section[Endpoint]):
     """The event type picker."""
@@ -68,28 +84,21 @@ class EventsSection(Section[Endpoint]):
 
     def get_fields(self) -> Fields:
         """Return the fields."""
-        return {"events": forms.Field(label=_("Events to send"), widget=_EventsWidget, required=False)}
+        return {"events": _EventsField(label=_("Events to send"), required=False)}
 
-    @property
-    def is_submitted(self) -> bool:
-        """Always true for a bound form, because browsers do not submit empty checkboxes."""
-        return self.form.is_bound
+    def is_in(self, data: Data) -> bool:
+        """Return True, because browsers do not submit empty checkboxes."""
+        return True
+
+    def list_settings(self) -> list[Setting]:
+        """Return the selection, which includes the typed patterns."""
+        return [Setting(self.fields, other_inputs=["events_typed"])]
 
     def validate(self, data: Data) -> None:
         """Reject an empty selection, unless the endpoint already has one."""
         had_none = self.instance is not None and not self.instance.events
         if self.form.requires_events and not data.get("events") and not had_none:
             self.form.add_error("events", _("Select at least one event type."))
-
-    def apply(self, data: Data, values: Values) -> None:
-        """Set the event patterns in a fixed order, so that a different order does not count as a change."""
-        events = data["events"] or []
-        positions = {event_type.name: index for index, event_type in enumerate(event_types())}
-        values["events"] = (
-            [ALL_EVENTS_PATTERN]
-            if ALL_EVENTS_PATTERN in events
-            else sorted(events, key=lambda name: (positions.get(name, len(positions)), name))
-        )
 
     @cached_property
     def offered_types(self) -> list[EventType]:

@@ -15,7 +15,7 @@ from ...core.text.trimming import trim
 from ...destinations.broker import Broker
 from ...models import Endpoint
 from .authentication import get_stored_method, is_authorization
-from .base import Data, Fields, Section, Values
+from .base import Data, Fields, Section, Setting, Values
 from .fields import SecretField, TextField
 from .secrets import get_displayable_name, is_secret_input
 
@@ -109,6 +109,15 @@ class HeadersSection(Section[Endpoint]):
                 secret_field: header["secret"],
             }
         return initial
+
+    def list_settings(self) -> list[Setting]:
+        """Return all possible rows as one setting, because a header's row can change."""
+        columns = (TextField(""), TextField(""), forms.BooleanField())
+        fields: Fields = {}
+        for row in range(MAX_HEADERS):
+            fields.update(zip(_get_field_names(row), columns, strict=True))
+        stored = [header for header in self.edited.headers if self._has_stored_secret(header["name"])]
+        return [Setting(fields, stored)]
 
     def _has_stored_secret(self, name: str) -> bool:
         return bool(self._stored.get(name.lower(), {}).get("secret"))

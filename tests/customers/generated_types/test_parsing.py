@@ -36,6 +36,11 @@ RELEASED_CLASSES = (
     "OrderModel",
     "WebhookWarningPostRequestData",
 )
+# A limit that the manual states.
+NULL_ITEMS_IN_GO = [
+    "UnusualDataclassPostRequest: /data/scores: None became 0",
+    "UnusualJsonPostRequest: /data/scores: None became 0",
+]
 COMMAND = re.compile(r'<details name="generator".*?<summary>(.*?)</summary>.*?<pre[^>]*>(.*?)</pre>', re.S)
 
 
@@ -110,6 +115,7 @@ def test_api_client_from_the_manuals_command_parses_envelopes(language, bodies, 
         for body in bodies
         if body.format == "envelope" and body.version is None and not body.type.startswith("union.")
     ]
-    assert find_failures(parse, tmp_path, cases) == []
+    failures = find_failures(parse, tmp_path, cases)
+    assert failures == (NULL_ITEMS_IN_GO if language == "Go" else [])
     files = {path.stem.removeprefix("model_").replace("_", "").lower() for path in tmp_path.rglob("*.*")}
     assert [name for name in RELEASED_CLASSES if name.lower() not in files] == []

@@ -22,6 +22,7 @@ _MAX_INT32: Final = 2**31 - 1
 _SCALAR_TYPES: Final = frozenset({"integer", "number", "string", "boolean"})
 _NUMBER_FORMATS: Final = ("int32", "int64", "float", "double")
 _NULL: Final = {"type": "null"}
+_NULLABLE: Final = {"x-nullable": True}
 
 
 def adapt_to_generators(schema: Any, *, keeps_titles: bool) -> Any:
@@ -73,18 +74,22 @@ def _fits_32_bits(schema: Mapping[str, Any]) -> bool:
 
 
 def simplify_nullable_unions(schema: Any) -> Any:
-    """Rewrite each union with null, which OpenAPI Generator understands only inside a component."""
+    """Rewrite each union with null, which OpenAPI Generator understands only inside a component.
+
+    Without `x-nullable`, a Go type turns null into a zero value, and a Java wrapper class rejects it.
+    """
     if not isinstance(schema, Mapping):
         return schema
     result = map_subschemas(schema, simplify_nullable_unions)
     keyword = next((keyword for keyword in UNIONS if _NULL in result.get(keyword, ())), None)
     if keyword is None:
-        return result
+        types = declared_types(result)
+        return result | _NULLABLE if "null" in types and len(types) > 1 else result
     branches = [branch for branch in result[keyword] if branch != _NULL]
     outer = {key: value for key, value in result.items() if key != keyword}
     if len(branches) == 1 and outer.keys() <= ANNOTATIONS and _is_plain(branches[0]):
-        return outer | allow_null(dict(branches[0]))
-    return result | {"x-nullable": True}
+        result = outer | allow_null(dict(branches[0]))
+    return result | _NULLABLE
 
 
 def _is_plain(schema: Any) -> bool:

@@ -13,6 +13,7 @@ from .paths import Change, allow_overlap, contains_path, drop_requirements, rewr
 from .refs import ANNOTATIONS, Schema, map_subschemas
 from .variants import split_variants
 
+_PLAIN_OBJECT_KEYWORDS: Final = ANNOTATIONS | {"$defs", "type", "properties", "required"}
 _KEPT_ANNOTATIONS: Final = ("title", "description", "deprecated", "readOnly")
 # Removing a field makes an object smaller, and can make the items of a list equal.
 _COUNTING_KEYWORDS: Final = ("minProperties", "uniqueItems")
@@ -33,14 +34,25 @@ def apply_rules_to_schema(root: Schema, rules: Rules, *, has_converter: bool) ->
 
 def _rewrite(root: Schema, paths: Collection[str], change: Change) -> Schema:
     """Apply `change` along the paths for which it makes a difference."""
+    # Most rules name fields of other event types, so look at the top level before copying the schema.
     effective_paths = [
         path
         for path in paths
-        if rewrite_paths(root, [path], change) != rewrite_paths(root, [path], lambda schema, _: schema)
+        if _may_have_field(root, path)
+        and rewrite_paths(root, [path], change) != rewrite_paths(root, [path], lambda schema, _: schema)
     ]
     if not effective_paths:
         return root
     return rewrite_paths(root, effective_paths, lambda schema, below: allow_overlap(change(schema, below)))
+
+
+def _may_have_field(root: Schema, path: str) -> bool:
+    """Return False if the schema is a plain object that does not mention the path's first name."""
+    if not root.keys() <= _PLAIN_OBJECT_KEYWORDS:
+        return True
+    first_name = path.partition(".")[0]
+    names = (*root.get("properties", ()), *root.get("required", ()))
+    return any(name.partition(".")[0] == first_name for name in names)
 
 
 def _remove_fields(schema: dict[str, Any], paths: frozenset[str], *, root: Schema) -> dict[str, Any]:

@@ -54,7 +54,7 @@ def journey(customer: Customer, scene: Scene, check: Any) -> None:
     customer.reads("Your server correctly rejected the invalid signature")
     scene.set_response("acme", HEALTHY)
     customer.page.goto(f"{HOME}events/")
-    customer.page.get_by_text("order.paid").first.click()
+    customer.page.locator("summary", has_text="order.paid").first.click()
     customer.presses("Send example event")
     customer.reads("Example order.paid event delivered")
 

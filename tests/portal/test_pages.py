@@ -230,7 +230,7 @@ def test_queries_of_a_reenabled_endpoint_do_not_grow(customer_client: Client, pa
     assert counts[0] >= counts[1]
 
 
-OPEN = {"webhooks", "add", "deliveries", "events", "security", "addresses"}
+OPEN = {"webhooks", "add", "deliveries", "events", "event_document", "security", "addresses"}
 
 
 @pytest.mark.slow

@@ -31,7 +31,6 @@ from ..actions.access.callers import hash_caller
 from ..actions.access.quotas import charge
 from ..core.json.numbers import HashingEncoder
 from ..db import transactions
-from ..db.drivers import is_write_statement
 from ..destinations.encryption import get_fingerprints
 from ..exceptions import Conflict, InvalidRequest, QuotaExceeded
 from ..models import IdempotencyRecord, RateBucket
@@ -49,6 +48,9 @@ CLAIM_TIMEOUT: Final = timedelta(seconds=MAX_MANUAL_TIMEOUT_SECONDS + 30)
 _VALID_KEY: Final = re.compile(IDEMPOTENCY_KEY_PATTERN)
 _MAX_PATH_LENGTH: Final = 512
 _FINGERPRINT_PURPOSE: Final = "idempotent requests"
+_WRITE_STATEMENT: Final = re.compile(
+    r"\s*(INSERT|UPDATE|DELETE|WITH\b.*\b(INSERT|UPDATE|DELETE))\b", re.I | re.S
+)
 # Updates to rate limit counters do not count as changes made by the request.
 _RATE_LIMIT_TABLE: Final = RateBucket._meta.db_table
 
@@ -119,7 +121,7 @@ class HeldKey:
 
     def _execute_and_track(self, execute: Callable[..., Any], sql: Any, *rest: Any) -> Any:
         result = execute(sql, *rest)
-        if is_write_statement(sql) and _RATE_LIMIT_TABLE not in str(sql):
+        if _WRITE_STATEMENT.match(str(sql)) and _RATE_LIMIT_TABLE not in str(sql):
             self.has_written = True
             # In autocommit mode, the write is already committed and Django runs the callback immediately.
             transaction.on_commit(self._mark_committed, using=conf.current().DATABASE, robust=True)

@@ -1,18 +1,8 @@
 """Differences between psycopg 3 and psycopg2."""
 
-import re
-from typing import Any, Final
+from typing import Any
 
 from .mysql.errors import STATE_BY_NUMBER, get_error_number
-
-_WRITE_STATEMENT: Final = re.compile(
-    r"\s*(INSERT|UPDATE|DELETE|WITH\b.*\b(INSERT|UPDATE|DELETE))\b", re.I | re.S
-)
-
-
-def is_write_statement(sql: object) -> bool:
-    """Return whether a statement that is passed to the driver changes rows."""
-    return _WRITE_STATEMENT.match(str(sql)) is not None
 
 
 def is_psycopg3(connection: Any) -> bool:

@@ -47,8 +47,26 @@ def test_receiver_that_repairs_the_transaction_keeps_the_event(tables, listen):
     connect(lambda order: order.name)
     listen(post_save, Order, lambda **_: transaction.set_rollback(True))
     listen(post_save, Order, lambda **_: transaction.set_rollback(False), last=True)
-    Order.objects.create(name="kept")
+    with transaction.atomic():
+        Order.objects.create(name="kept")
     assert events() == [("created", "kept")]
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_forced_commit_of_a_broken_transaction_is_logged(tables, listen, caplog, is_forced):
+    connect(str)
+    listen(post_save, Order, lambda **_: transaction.set_rollback(True))
+    with transaction.atomic():
+        Order.objects.create()
+        transaction.set_rollback(not is_forced)
+    assert ("events may be lost" in caplog.text) is is_forced
+
+
+def test_no_receiver_is_blamed_for_an_earlier_error(table_names, db):
+    connect(str)
+    catch_failed_write()
+    with pytest.raises(transaction.TransactionManagementError, match="error occurred in the current"):
+        Order.objects.create()
 
 
 def test_deletion_outside_a_block_of_the_project_does_not_fail_silently(tables, listen):

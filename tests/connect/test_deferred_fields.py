@@ -31,3 +31,12 @@ def test_related_row_is_saved_without_its_key(tables, settings, model, options, 
     row.name = "new"
     row.save()
     assert (updates(), row.get_deferred_fields()) == ([1], deferred)
+
+
+@pytest.mark.parametrize("only_if_changed", [False, True])
+def test_link_is_deleted_without_its_keys(tables, settings, only_if_changed):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}
+    Order.objects.create().tags.create()
+    connect(lambda order: order.tags.count(), only_if_changed=only_if_changed)
+    Order.tags.through.objects.only("id").get().delete()
+    assert updates() == [0]

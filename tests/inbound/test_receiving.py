@@ -10,13 +10,16 @@ from typing import Any
 
 import pytest
 import standardwebhooks
-from django.contrib.auth.models import Group
+from django.contrib.auth.models import Group, User
 from django.db import IntegrityError, transaction
+from django.db.models.signals import post_save
 from django.http import HttpRequest, HttpResponse
 from django.test import RequestFactory
 from rest_framework.response import Response
 from rest_framework.views import APIView
 
+from webhooks_app import connect_model
+from webhooks_app.connect import bindings
 from webhooks_app.core.signing.keys import SecretError
 from webhooks_app.inbound import WebhookMixin, webhook
 from webhooks_app.models import ReceivedEvent
@@ -202,8 +205,48 @@ def test_view_can_roll_back_on_purpose():
     @webhook(SECRET)
     def dry_run(request):
         Group.objects.create(name="acme")
+        with suppress(IntegrityError), transaction.atomic():
+            Group.objects.create(name="acme")
         transaction.set_rollback(True)
         return HttpResponse(status=204)
 
     assert dry_run(signed_request()).status_code == 204
     assert not Group.objects.exists()
+
+
+@pytest.mark.django_db
+def test_view_can_catch_an_error_after_it_has_rolled_back_its_only_write():
+    @webhook(SECRET)
+    def view(request):
+        with suppress(KeyError), transaction.atomic():
+            Group.objects.create(name="acme")
+            raise KeyError
+        with suppress(IntegrityError):
+            Group.objects.create(name=None)
+        return HttpResponse(status=204)
+
+    assert view(signed_request()).status_code == 204
+
+
+def catch_invalid_value(**_):
+    with suppress(ValueError):
+        User.objects.create(pk="not a number")
+
+
+def roll_back(**_):
+    transaction.set_rollback(True)
+
+
+@pytest.mark.parametrize(
+    ("receiver", "is_connected"),
+    [(catch_invalid_value, False), (catch_invalid_value, True), (roll_back, True)],
+)
+@pytest.mark.django_db
+def test_receiver_cannot_silently_undo_the_rows_of_a_view(receiver, is_connected, request):
+    request.addfinalizer(bindings.registry.clear)
+    if is_connected:
+        connect_model(Group, events={"created": "group.created"}, serializer=str)
+    post_save.connect(receiver, Group)
+    request.addfinalizer(lambda: post_save.disconnect(receiver, Group))
+    with pytest.raises(transaction.TransactionManagementError):
+        handle(signed_request())

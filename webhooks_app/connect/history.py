@@ -4,6 +4,7 @@ Django has no transaction-local storage, but it discards `on_commit()` callbacks
 Each value is therefore paired with a callback. The value is valid while the callback is still registered.
 """
 
+import logging
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -13,8 +14,10 @@ from weakref import WeakKeyDictionary
 from django.db import connections, transaction
 
 from .. import conf
-from ..db.broken_transactions import is_broken
+from ..db.broken_transactions import count_watched_blocks, is_broken
 from .internals import transactions
+
+logger = logging.getLogger("webhooks_app.pipeline")
 
 T = TypeVar("T")
 # The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
@@ -115,16 +118,17 @@ def is_in_transaction(using: str) -> bool:
 
 
 def is_abandoned(using: str) -> bool:
-    """Return whether the writes so far will be rolled back, so that they need no events.
+    """Return whether a block of the project will roll back the writes so far, so that they need no events.
 
-    A query for those events would raise an exception, and the project's own block would then end differently
-    than without the app. The blocks that Django opens for a deletion or a many-to-many change, which have no
-    savepoint, do not count: there, that exception is the only sign of the rollback.
+    A query for those events would raise an exception, and the block would then end differently than without
+    the app. The app's own blocks do not count. Neither do Django's for a deletion or a many-to-many change,
+    which have no savepoint: there, that exception is the only sign of the rollback.
     """
     connection = connections[using]
-    return is_broken(connection) and any(
-        map(transactions.wants_savepoint, transactions.get_blocks(connection))
-    )
+    if not is_broken(connection):
+        return False
+    blocks = transactions.get_blocks(connection)[count_watched_blocks(connection) :]
+    return any(map(transactions.wants_savepoint, blocks))
 
 
 @contextmanager
@@ -139,6 +143,12 @@ def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterat
         raise
     if not is_abandoned(using):
         record()
+    elif transaction.get_rollback(using):
+        transaction.on_commit(_report_forced_commit, using=using)
+
+
+def _report_forced_commit() -> None:
+    logger.error("Model events may be lost, because set_rollback(False) let a broken transaction commit.")
 
 
 @contextmanager

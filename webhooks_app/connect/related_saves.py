@@ -155,7 +155,8 @@ class _RelatedWrite:
             key = get_direct_key(binding, watch)
             if key is None or type(key).pre_save is not Field.pre_save:
                 continue
-            if written is None or key.name in written or key.attname in written:
+            is_listed = written is None or key.name in written or key.attname in written
+            if is_listed and key.attname in vars(self.instance):
                 keys[key] = getattr(self.instance, key.attname)
             elif self.stored:
                 keys[key] = self.stored[key]

@@ -7,13 +7,12 @@ caller of a block that the app has opened must find out.
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from django.db import DatabaseError, Error, connections
 from django.db.transaction import TransactionManagementError
 
-from .drivers import is_write_statement, sqlstate
+from .drivers import sqlstate
 from .mysql.session import has_rolled_back
 
 # libpq's status of a failed transaction, and the SQLSTATE of each further statement in it.
@@ -22,34 +21,43 @@ _IN_FAILED_TRANSACTION: Final = "25P02"
 _IS_EXPLAINED: Final = "webhooks_is_explained"
 
 
-@dataclass(eq=False, slots=True)
 class ErrorWatch:
-    """An execute wrapper that sees a statement's error, even if the project catches it.
+    """A context manager that sees the errors of a block's statements, even if the project catches them.
 
     Attributes:
+        depth: The number of atomic blocks that were open before. The project's code opens any further ones.
         error: The last error, unless it only followed from an earlier one.
-        has_written: Whether a statement that changes rows has succeeded.
     """
 
-    connection: Any
-    error: Error | None = None
-    has_written: bool = False
+    def __init__(self, alias: str) -> None:
+        self.connection: Any = connections[alias]
+        self.depth = len(self.connection.atomic_blocks)
+        self.error: Error | None = None
+
+    def __enter__(self) -> Self:
+        # `execute_wrapper()` removes the last wrapper, so its block need not be nested with this one.
+        self.connection.execute_wrappers.insert(0, self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self in self.connection.execute_wrappers:
+            self.connection.execute_wrappers.remove(self)
 
     def __call__(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
         try:
-            result = execute(sql, *arguments)
+            return execute(sql, *arguments)
         except Error as error:
             if not _is_consequence(error):
                 self.error = error
                 if self.connection.in_atomic_block and _has_ended_transaction(self.connection, error):
                     self.connection.set_rollback(True)
             raise
-        self.has_written = self.has_written or is_write_statement(sql)
-        return result
 
-    def has_lost_writes(self) -> bool:
-        """Return whether a caught error will roll back the rows that the block has written."""
-        return self.has_written and self.error is not None and is_broken(self.connection)
+
+def count_watched_blocks(connection: Any) -> int:
+    """Return how many of the outer atomic blocks must not roll back silently."""
+    watches = [wrapper for wrapper in connection.execute_wrappers if isinstance(wrapper, ErrorWatch)]
+    return max((watch.depth for watch in watches), default=0)
 
 
 def is_broken(connection: Any) -> bool:
@@ -65,25 +73,15 @@ def is_broken(connection: Any) -> bool:
 
 
 @contextmanager
-def watch_errors(alias: str) -> Iterator[ErrorWatch]:
-    """Observe the statements of a block. The block need not be nested with the project's own wrappers."""
-    connection = connections[alias]
-    watch = ErrorWatch(connection)
-    connection.execute_wrappers.append(watch)
-    try:
-        yield watch
-    finally:
-        if watch in connection.execute_wrappers:
-            connection.execute_wrappers.remove(watch)
-
-
-@contextmanager
 def require_intact_transaction(alias: str, message: str) -> Iterator[None]:
     """Raise `TransactionManagementError` with `message` if the block breaks the open transaction.
 
     The message also replaces the error of a later query, which would not say what to change.
     """
-    with watch_errors(alias) as watch:
+    if is_broken(connections[alias]):  # The block is not to blame, and Django rejects its queries.
+        yield
+        return
+    with ErrorWatch(alias) as watch:
         try:
             yield
         except DatabaseError as error:

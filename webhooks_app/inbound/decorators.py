@@ -16,8 +16,8 @@ from django.views.decorators.debug import sensitive_variables
 from ..conf import current
 from ..core.batches import list_received_events
 from ..core.proofs.verification import STANDARD, Received, VerificationError, check_keys
-from ..db.broken_transactions import ErrorWatch, watch_errors
 from ..models import ReceivedEvent
+from .lost_writes import WriteWatch
 from .verification import verify
 from .view_names import SourceName, build_default_name, build_explicit_name, get_view_instance
 
@@ -169,25 +169,15 @@ class _WebhookView:
         with ExitStack() as stack:
             for name in other_aliases:
                 stack.enter_context(transaction.atomic(using=name))
-            watches = [stack.enter_context(watch_errors(name)) for name in (alias, *other_aliases)]
+            watches = [stack.enter_context(WriteWatch(name)) for name in (alias, *other_aliases)]
             response = _await_if_needed(call())
             if 200 <= response.status_code < 300:
-                _reject_lost_writes(watches)
+                for watch in watches:
+                    watch.reject_lost_writes()
             else:
                 for name in (alias, *other_aliases):
                     transaction.set_rollback(True, using=name)
             return response
-
-
-def _reject_lost_writes(watches: list[ErrorWatch]) -> None:
-    """Keep a view from confirming an event whose rows will be rolled back."""
-    for watch in watches:
-        if watch.has_lost_writes():
-            raise transaction.TransactionManagementError(
-                "The view caught a database error, so its earlier writes were rolled back. @webhook runs a "
-                "view in one transaction. To keep those rows, give the failing query its own "
-                "transaction.atomic() block, and catch the error outside it."
-            ) from watch.error
 
 
 def _mark_exempt(view: Any) -> View:

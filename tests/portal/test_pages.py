@@ -190,7 +190,8 @@ def test_pages_stay_within_query_and_size_budgets(
     """A page uses at most 18 queries, including sessions and rate limits, and 60 kB after gzip.
 
     An endpoint's page needs one more query for its waits. The missed events need six more if the header has
-    to check a possible stall, and one for the retention period if there are none.
+    to check a possible stall, and one for the retention period if there are none. A recovery needs three
+    more to count the imminent retries.
     """
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 100}
     for number in range(60):
@@ -206,7 +207,7 @@ def test_pages_stay_within_query_and_size_budgets(
     assert {
         name: each
         for name, each in heaviest.items()
-        if each[0] > {"webhook": 19, "missed": 25}.get(name, 18) or each[1] > 60_000
+        if each[0] > {"webhook": 19, "missed": 25, "recover": 21}.get(name, 18) or each[1] > 60_000
     } == {}
 
 

@@ -23,7 +23,7 @@ from ..net.local_faults import reject_green_sockets
 from ..net.responses import Failure, classify_network_error, raise_local_fault
 from ..net.sockets import Budget
 from ..net.streams import build_budget
-from . import arrays, https
+from . import arrays, https, signing, stored_signatures
 from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .broker import Broker, Place, Record, parse_path_and_query, refused
 from .config import EndpointConfig
@@ -147,11 +147,11 @@ def _build_records(config: EndpointConfig, messages: Sequence[Message]) -> Steps
                 raise
         return records
 
-    return (yield from https.sign_in_thread(config, sign)) if https.uses_key_service(config) else sign()
+    return (yield from signing.sign_in_thread(config, sign)) if signing.uses_key_service(config) else sign()
 
 
 def _build_record(config: EndpointConfig, message: Message) -> Record:
-    signatures = https.sign_message(config, message)
+    signatures = signing.sign_message(config, message)
     content, attributes, other_headers = message.content, dict[str, str](), list[tuple[str, str]]()
     for name, value in content.headers:
         if name.startswith("ce-"):
@@ -165,7 +165,11 @@ def _build_record(config: EndpointConfig, message: Message) -> Record:
         body=content.body,
         media_type=content.media_type,
         attributes=attributes,
-        headers=(*https.build_webhook_headers(config, message, signatures), *other_headers, *config.headers),
+        headers=(
+            *signing.build_webhook_headers(config, message, signatures),
+            *other_headers,
+            *config.headers,
+        ),
         unique=message.unique or message.event_id,
         ordered_key=message.key if message.is_ordered else "",
     )
@@ -249,4 +253,6 @@ def classify_broker_error(broker: Broker, error: BaseException, budget: Budget) 
 
 def _build_sent_request(record: Record, result: AttemptResult) -> SentRequest:
     signatures = tuple((name, value) for name, value in record.headers if name == header_names.SIGNATURE)
-    return SentRequest(result, https.serialize_signatures(signatures), hashlib.sha256(record.body).digest())
+    return SentRequest(
+        result, stored_signatures.serialize_signatures(signatures), hashlib.sha256(record.body).digest()
+    )

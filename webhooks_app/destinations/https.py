@@ -5,45 +5,36 @@
 
 import hashlib
 import time
-from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 from ..conf import current
 from ..core.chat.responses import MIN_RESPONSE_BYTES, interpret_response
-from ..core.extensions import ExtensionError
 from ..core.http import headers as header_names
 from ..core.http.request_summary import format_summary
-from ..core.signing import SigningError, UnsignedRequest, sign_request
 from ..core.states import AttemptResult
-from ..core.validation import InvalidValue
-from ..exceptions import OutOfResources
 from ..net.request import USER_AGENT, Request
 from ..net.transport import Transport, build_transport
 from ..runtime.process import PerProcess
 from . import oauth
-from .base import BlockingCall, Message, SentRequest, Steps, run_steps
+from .base import Message, SentRequest, Steps, run_steps
 from .config import EndpointConfig
-from .extensions import fail, load_schemes
-from .key_service import ServiceKey
 from .lookups import CredentialError
 from .network import get_net_options
 from .references import resolve_config
+from .signing import (
+    HEADER_ERRORS,
+    Headers,
+    build_webhook_headers,
+    get_header_failure,
+    sign_in_thread,
+    sign_message,
+    uses_key_service,
+)
+from .stored_signatures import serialize_signatures
 
-T = TypeVar("T")
-# How long signing can wait for a free thread. A worker's lease on a delivery lasts for the request timeout
-# plus a margin. This wait must stay well below that margin, or the lease could expire and another worker
-# could send the delivery again.
-MAX_THREAD_WAIT_SECONDS = 5.0
-
-Headers = tuple[tuple[str, str], ...]
-# The exceptions from resolving secrets, signing and building headers.
-HEADER_ERRORS = (CredentialError, ExtensionError, SigningError, InvalidValue)
 # The errors that can result from a rejected client certificate.
 _CERTIFICATE_REJECTION_ERRORS = frozenset({"tls", "reset", "status_4xx"})
-# These headers would have a different value for each event of a batch.
-_SINGLE_EVENT_HEADERS = frozenset({header_names.DELIVERY_ID, header_names.ATTEMPT, header_names.EVENT_TYPE})
 _TEST_HEADER = (header_names.TEST, "true")
 
 
@@ -83,71 +74,10 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
     return SentRequest(result, serialize_signatures(signatures), digest, summary)
 
 
-def get_header_failure(error: Exception) -> AttemptResult:
-    """Return the result of an attempt that raised one of `HEADER_ERRORS`."""
-    if isinstance(error, CredentialError | ExtensionError):
-        return error.result
-    if isinstance(error, SigningError):
-        return AttemptResult(error="secret_unavailable", detail=error.code)
-    return AttemptResult(error="invalid_url", detail="header")
-
-
 def _truncate_body(result: AttemptResult, max_bytes: int) -> AttemptResult:
     if len(result.body) <= max_bytes:
         return result
     return replace(result, body=result.body[:max_bytes], body_complete=False)
-
-
-def uses_key_service(config: EndpointConfig) -> bool:
-    """Return whether signing for this endpoint calls the key service."""
-    return current().KEY_SERVICE is not None and any(
-        isinstance(key.signing.key, ServiceKey) for key in config.keys
-    )
-
-
-def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
-    """Call `sign` outside the worker's loop, where a slow key service would delay every endpoint.
-
-    Raises OutOfResources if no thread becomes free in time. The delivery is then released without an attempt.
-    """
-    deadline = time.monotonic() + MAX_THREAD_WAIT_SECONDS
-
-    def work() -> T:
-        if time.monotonic() > deadline:
-            raise OutOfResources
-        return sign()
-
-    # The calls with the same `BlockingCall.owner` can use only a share of the threads. All key service calls
-    # have the owner "key-service", so that an unresponsive key service cannot occupy the threads that
-    # deliveries to brokers need.
-    result: T = yield BlockingCall("key-service", work)
-    return result
-
-
-def sign_message(config: EndpointConfig, message: Message) -> Headers:
-    """Return the signature headers for a message. Raises SigningError or ExtensionError."""
-    settings = current()
-    unsigned = UnsignedRequest(
-        id=message.event_id,
-        timestamp=message.timestamp,
-        body=message.content.body,
-        method=config.method,
-        url=config.secret_url or config.url,
-        content_type=message.content.media_type,
-        hash_header=settings.SHA256_HEADER,
-        endpoint=config.info,
-        event_type=message.event_type,
-    )
-    keys, schemes = config.signing_keys(message.timestamp), load_schemes(settings.SIGNATURE_SCHEMES).items
-    try:
-        return sign_request(unsigned, keys, schemes)
-    except SigningError:
-        if missing_schemes := {name for key in keys for name in key.schemes} - schemes.keys():
-            fail(
-                "signature_scheme",
-                f'The scheme "{min(missing_schemes)}" is not available. Check WEBHOOKS["SIGNATURE_SCHEMES"].',
-            )
-        raise
 
 
 def _send_request(config: EndpointConfig, method: str, headers: Headers, body: bytes) -> Steps[AttemptResult]:
@@ -190,44 +120,6 @@ def send_handshake(config: EndpointConfig) -> AttemptResult:
     return run_steps(_send_request(config, "OPTIONS", headers, b""), transport().post)
 
 
-# Only this many characters of a `sha256=` signature are stored. That signature covers no timestamp, so anyone
-# who could read all of it could replay the request.
-STORED_SIGNATURE_LENGTH = 23
-# These headers are stored in full, because they belong to built-in schemes that sign a timestamp.
-_STORED_HEADERS = frozenset(
-    {
-        *("content-digest", "signature", "signature-input", "svix-id", "svix-signature", "svix-timestamp"),
-        *("django-webhook-request-timestamp", "django-webhook-signature-v1", "django-webhook-uuid"),
-    }
-)
-
-
-def serialize_signatures(signatures: Headers) -> str:
-    """Format a request's signatures for storage with its attempt.
-
-    A signature that covers neither the ID nor the timestamp is truncated, because anyone who reads it could
-    replay the event. The values of a custom scheme are omitted, because they can contain the secret itself.
-    """
-    return "\n".join(
-        value if name == header_names.SIGNATURE else f"{name}: {_redact_signature(name, value)}"
-        for name, value in signatures
-    )
-
-
-def _redact_signature(name: str, value: str) -> str:
-    if value.startswith("sha256="):
-        return f"{value[:STORED_SIGNATURE_LENGTH]}…"
-    # Custom schemes often use the header name `Signature` too. The value identifies the built-in RFC 9421
-    # schemes, whose signature labels start with "webhook".
-    is_custom = name.lower() == "signature" and not value.startswith("webhook")
-    return value if name.lower() in _STORED_HEADERS and not is_custom else "…"
-
-
-def format_signature_headers(stored: str) -> list[str]:
-    """Convert an attempt's stored signatures to header lines."""
-    return [line if ": " in line else f"{header_names.SIGNATURE}: {line}" for line in stored.splitlines()]
-
-
 def build_request_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
     """Return all headers for a request, with the custom headers last.
 
@@ -248,23 +140,6 @@ def build_request_headers(config: EndpointConfig, message: Message, signatures: 
         *headers,
         *header_names.select_sendable_headers(config.headers, {name.lower() for name, _ in headers}),
     )
-
-
-def build_webhook_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
-    """Return the metadata and signature headers, which are the same for HTTP endpoints and brokers."""
-    headers = (
-        (header_names.ID, message.event_id),
-        (header_names.TIMESTAMP, str(message.timestamp)),
-        *signatures,
-        (header_names.DELIVERY_ID, message.attempt_id),
-        (header_names.ENDPOINT_ID, config.public_id),
-        (header_names.ATTEMPT, str(message.number)),
-        (header_names.EVENT_TYPE, message.event_type),
-        *(((header_names.TRACEPARENT, message.traceparent),) if message.traceparent else ()),
-    )
-    if message.is_array:
-        return tuple(header for header in headers if header[0] not in _SINGLE_EVENT_HEADERS)
-    return headers
 
 
 _transport = PerProcess(lambda: build_transport(get_net_options()))

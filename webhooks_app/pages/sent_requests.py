@@ -30,7 +30,7 @@ from ..core.http.request_summary import RequestSummary, parse_summary
 from ..core.matching.ownership import belongs_to_owner
 from ..core.signing import SigningError
 from ..core.text.untrusted import escape_unprintable
-from ..destinations import https
+from ..destinations import https, signing, stored_signatures
 from ..destinations.base import Message, run_steps
 from ..destinations.config import EndpointConfig, load_config
 from ..destinations.kinds import is_signed
@@ -100,7 +100,7 @@ class RequestDisplay:
         else:
             first_line = texts.host(attempt.url)
             headers = (
-                *https.build_webhook_headers(self._config, message, signatures),
+                *signing.build_webhook_headers(self._config, message, signatures),
                 *message.content.headers,
             )
         lines = [f"{name}: {MASK if value is None else value}" for name, value in headers if value != ""]
@@ -233,15 +233,15 @@ class RequestDisplay:
             # Resolve any references to an external secret store.
             if config.secret_scope is not None:
                 config = run_steps(resolve_config(config, message.timestamp), https.transport().post)
-            signatures = https.sign_message(config, message)
+            signatures = signing.sign_message(config, message)
         except (CredentialError, ExtensionError, OutOfResources, SigningError):
             return ""
         # The signatures of a custom scheme are never shown, because they can contain the secret itself.
         # `serialize_signatures()` replaces them with "…".
-        has_custom_scheme = ": …" in https.serialize_signatures(signatures)
+        has_custom_scheme = ": …" in stored_signatures.serialize_signatures(signatures)
         return "" if has_custom_scheme else self._build_command(message, signatures)
 
-    def _build_command(self, message: Message, signatures: https.Headers) -> str:
+    def _build_command(self, message: Message, signatures: signing.Headers) -> str:
         custom_headers = self._list_custom_headers(
             [name for name, _ in self._config.headers], are_values_known=True
         )
@@ -307,15 +307,15 @@ class RequestDisplay:
         return [*((name, visible_values.get(name)) for name in header_names), *oauth_headers]
 
     def _list_headers(
-        self, message: Message, signatures: https.Headers, custom_headers: list[Header]
+        self, message: Message, signatures: signing.Headers, custom_headers: list[Header]
     ) -> list[Header]:
         built_in = https.build_request_headers(replace(self._config, headers=()), message, signatures)
         reserved = {name.lower() for name, _ in built_in}
         return [*built_in, *((name, value) for name, value in custom_headers if name.lower() not in reserved)]
 
 
-def _parse_signatures(attempt: Attempt) -> https.Headers:
-    lines = (line.partition(": ") for line in https.format_signature_headers(attempt.signature))
+def _parse_signatures(attempt: Attempt) -> signing.Headers:
+    lines = (line.partition(": ") for line in stored_signatures.format_signature_headers(attempt.signature))
     return tuple((name, value) for name, _, value in lines)
 
 

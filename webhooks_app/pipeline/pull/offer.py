@@ -8,7 +8,7 @@ from ...conf import current
 from ...core.pull import MAX_RESPONSE_BYTES
 from ...core.retries.retry import PERMANENT_ERRORS
 from ...core.states import AttemptResult
-from ...destinations import https
+from ...destinations import https, signing
 from ...destinations.base import SentRequest, run_steps
 from ...destinations.config import EndpointConfig, load_configs
 from ...destinations.lookups import CredentialError
@@ -125,7 +125,7 @@ def _sign_delivery(
         return SentRequest(failure)
     message = prepared.message
     try:
-        headers = https.build_request_headers(config, message, https.sign_message(config, message))
-    except https.HEADER_ERRORS as error:
-        return SentRequest(https.get_header_failure(error))
+        headers = https.build_request_headers(config, message, signing.sign_message(config, message))
+    except signing.HEADER_ERRORS as error:
+        return SentRequest(signing.get_header_failure(error))
     return PulledMessage(get_public_id(delivery), dict(headers), message.content.body)

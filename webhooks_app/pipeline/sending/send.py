@@ -14,7 +14,7 @@ from ...core.ids import format_id
 from ...core.matching.ownership import belongs_to_owner, may_receive
 from ...core.signing import SigningError
 from ...core.states import AttemptResult
-from ...destinations import https
+from ...destinations import https, signing
 from ...destinations.base import Message, SentRequest, Steps, run_steps
 from ...destinations.config import ConfigVersion, EndpointConfig
 from ...destinations.lookups import CredentialError
@@ -180,7 +180,7 @@ def can_render(
     if sign:
         try:
             resolved = run_steps(resolve_config(config, prepared.message.timestamp), post)
-            https.sign_message(resolved, prepared.message)
+            signing.sign_message(resolved, prepared.message)
         except (CredentialError, ExtensionError, SigningError):
             return False
     return True

@@ -198,7 +198,7 @@ def test_the_element_of_the_guide(
     scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite
 ) -> None:
     scene.webhook("acme", "Order sync")
-    markup = find_example("howto/portal.md", "{the link}").source
+    markup = find_example("howto/portal-embed.md", "{the link}").source
     markup = markup.replace("https://www.example.com", live_server.url)
     other_site.page = markup.replace("{the link}", other_site.new_link())
     with browser.new_context(base_url=other_site.origin) as context:

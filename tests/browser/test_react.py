@@ -28,7 +28,7 @@ pytestmark = pytest.mark.skipif(
 @pytest.fixture(scope="module")
 def bundle():
     options = ["--bundle", "--loader=jsx", "--jsx=automatic", '--define:process.env.NODE_ENV="production"']
-    source = find_example("howto/portal.md", "useState").source + START
+    source = find_example("howto/portal-embed.md", "useState").source + START
     return subprocess.run(
         [ESBUILD, *options], input=source, cwd=NODE, capture_output=True, text=True, check=True, timeout=60
     ).stdout

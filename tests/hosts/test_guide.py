@@ -113,8 +113,8 @@ def project(wheel: Path, stack: ExitStack) -> NewProject:
     project.append(EXISTING_SITE)
     project.add_examples()
     # The page links to these two steps.
-    find_example("howto/portal.md", "portal/layout.html").write(project.folder)
-    project.append({"config/settings.py": find_example("howto/portal.md", "unsafe-inline").source})
+    find_example("howto/portal-layout.md", "portal/layout.html").write(project.folder)
+    project.append({"config/settings.py": find_example("howto/portal-layout.md", "unsafe-inline").source})
     project.manage("makemigrations", "shop")
     assert re.findall(r"\w+\.[EW]\d+", project.run_command("migrate")) == ["webhooks_app.W001"]
     project.shell(CREATE_CUSTOMER)

@@ -92,7 +92,7 @@ def test_site_layout_and_theme_are_used(run_example, logged_in, settings, tmp_pa
     for example in read_examples("howto/portal.md", "django"):
         example.write(tmp_path)
     use_documented_site(settings, tmp_path)
-    run_example("howto/portal.md", "unsafe-inline")
+    run_example("howto/portal-layout.md", "unsafe-inline")
     response = logged_in.get(HOME)
     assert "| Shop</title>" in response.text
     assert "No endpoints yet" in response.text
@@ -103,7 +103,7 @@ def test_site_layout_and_theme_are_used(run_example, logged_in, settings, tmp_pa
 @pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 6.0 added nonces")
 def test_layout_can_use_nonces(run_example, logged_in, settings):
     use_nonces(settings)
-    run_example("howto/portal.md", "CSP.NONCE")
+    run_example("howto/portal-layout.md", "CSP.NONCE")
     response = logged_in.get(HOME)
     nonce = re.search(r'<script [^>]*nonce="(.+?)"', response.text)[1]
     assert f"script-src 'self' 'nonce-{nonce}'" in response["Content-Security-Policy"]
@@ -112,15 +112,15 @@ def test_layout_can_use_nonces(run_example, logged_in, settings):
 
 @pytest.fixture
 def _link_view(run_example):
-    views = run_example("howto/portal.md", "def portal_link")
-    run_example("howto/portal.md", "import portal_link")
+    views = run_example("howto/portal-embed.md", "def portal_link")
+    run_example("howto/portal-embed.md", "import portal_link")
     yield
     user_logged_out.disconnect(views.end_portal_sessions)
 
 
 @pytest.mark.usefixtures("_link_view")
 def test_link_opens_the_portal_without_a_login(run_example, logged_in, customer, client):
-    run_example("howto/portal.md", "PORTAL_ORIGINS")
+    run_example("howto/portal-embed.md", "PORTAL_ORIGINS")
     EndpointFactory(tenant_id=str(customer.pk), description="Order sync")
     assert client.post("/portal-link").status_code == 403
     link = logged_in.post("/portal-link").json()["link"]
@@ -146,7 +146,7 @@ def test_receiver_passes_the_challenge(run_example, receiver, settings, monkeypa
     settings.WEBHOOKS = {**settings.WEBHOOKS, "URL_PROOF": "challenge"}
     endpoint, secret = create_endpoint("https://hooks.example.com/in", ["*"], "acme", format=body_format)
     monkeypatch.setenv("WEBHOOK_SECRET", secret)
-    view = run_example("howto/portal.md", "webhook.verify").receive
+    view = run_example("howto/verify-urls.md", "webhook.verify").receive
 
     def respond(request):
         headers = dict(request.headers)

@@ -5,7 +5,7 @@ from pathlib import Path
 from tests.support.manual import find_example
 
 TEMPLATES = Path(__file__).parent / "templates"
-GUIDE = "howto/portal.md"
+GUIDE = "howto/portal-layout.md"
 
 
 def use_templates(settings, *directories):

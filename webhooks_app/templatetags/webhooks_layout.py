@@ -23,7 +23,7 @@ def portal_part(content: SafeString) -> SafeString:
 
 @register.simple_tag(takes_context=True)
 def portal_layout(context: RequestContext, **parts: SafeString) -> str:
-    """Render the project's layout, or the plain document in a frame. See `docs/howto/portal.md`."""
+    """Render the project's layout, or the plain document in a frame. See `docs/howto/portal-layout.md`."""
     settings = conf.current()
     is_framed = context.get("is_framed")
     portal = {

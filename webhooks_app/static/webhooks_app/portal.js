@@ -2,7 +2,7 @@
 // Attributes: label, lang, page, theme (light, dark or auto), accent, on-accent, bg, fg, link, radius, font.
 // The element fires "ended" once when the session ends. Set src to a new portal link to continue on the same page.
 // It fires "blocked" once if the browser rejects the session's cookie. Open a new link in its own tab instead.
-// docs/howto/portal.md describes the frame's states.
+// docs/howto/portal-embed.md describes the frame's states.
 const NAMES = ["theme", "accent", "on-accent", "bg", "fg", "link", "radius", "font"];
 // The space to show above and below the place that the portal asks to reveal, in pixels.
 const SPACE_ABOVE = 48;

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import sentry_sdk
-from django.db import connection, transaction
+from django.db import IntegrityError, connection, transaction
 from django.db.models import F, Model
 from django.db.models.signals import ModelSignal, m2m_changed, post_delete, post_save
 from django.dispatch import Signal
@@ -134,6 +134,35 @@ def test_tied_callback_is_discarded_only_with_an_earlier_savepoint(transactional
         assert is_registered()
         transaction.savepoint_rollback(earlier)
         assert not is_registered()
+
+
+def test_failed_write_is_kept_even_after_its_rollback(tables):
+    """`inbound/lost_writes.py` uses this to tell a caught error from a deliberate rollback."""
+    with transaction.atomic():
+        with pytest.raises(IntegrityError) as raised, transaction.atomic():
+            Tag.objects.create(name=None)
+        assert (connection.rollback_exc, connection.get_rollback()) == (raised.value, False)
+        transaction.set_rollback(True)
+        assert connection.rollback_exc is raised.value
+
+
+def test_inserted_execute_wrapper_sees_savepoints_and_outlives_an_earlier_one(transactional_db):
+    """`db/broken_transactions.py` inserts its wrapper at the start of the list."""
+    statements = []
+
+    def record(execute, sql, *arguments):
+        statements.append(sql.rpartition(" ")[0])
+        return execute(sql, *arguments)
+
+    with transaction.atomic():
+        with connection.execute_wrapper(lambda execute, *arguments: execute(*arguments)):
+            connection.execute_wrappers.insert(0, record)
+        try:
+            with suppress(ValueError), transaction.atomic():
+                raise ValueError
+        finally:
+            connection.execute_wrappers.remove(record)
+    assert statements == ["SAVEPOINT", "ROLLBACK TO SAVEPOINT", "RELEASE SAVEPOINT"]
 
 
 def test_receivers_are_listed_in_the_order_of_their_calls_and_can_be_moved():

@@ -112,6 +112,7 @@ def test_published_documents_describe_every_body(bodies, visitor):
     assert {body.data.get("reason") for body in bodies if body.endpoint == "operations"} == {
         *(None, "failing", "gone", "not_polled", "polled")
     }
+    assert {body.type for body in bodies} >= {"webhook.test", "webhook.ping", "webhook.verify"}
     assert any("replay" in body.content for body in bodies)
     assert any("replayof" in body.content for body in bodies)
     assert any(body.data.get("_previous", {}).keys() == {"total", "paid"} for body in bodies)

@@ -8,6 +8,7 @@ import pytest
 from django.db import transaction
 from rest_framework import serializers
 
+from tests.support.pipeline.breakers import opened
 from tests.support.pipeline.driving import tick
 from tests.support.pipeline.receiver import headers_of, reply
 from tests.support.schema_grid.sources import LARGE_INTEGER, ORDER_SOURCES, UNION_SOURCES, UNUSUAL_SOURCES
@@ -181,6 +182,20 @@ def send_operational_events(receiver, wait):
     return operations
 
 
+def send_ping():
+    """An endpoint with an open circuit breaker and no due delivery gets a ping."""
+    pinged = opened("exponential")
+    tick()
+    return pinged
+
+
+def send_challenge(configure):
+    configure(URL_PROOF="challenge")
+    challenged = create_endpoint("challenged", ["bare.event"], tenant="challenged")
+    endpoints.test(challenged)
+    return challenged
+
+
 def read_bodies(receiver, name, endpoint):
     for request in receiver.to(endpoint):
         content = json.loads(request.body)
@@ -210,6 +225,8 @@ def bodies(db, configure, monkeypatch, receiver, wait):
         created = create_endpoints()
         send_events(events, created)
         created["operations"] = send_operational_events(receiver, wait)
+        created["pinged"] = send_ping()
+        created["challenged"] = send_challenge(configure)
         found = [body for name in sorted(created) for body in read_bodies(receiver, name, created[name])]
         assert Counter(body.endpoint for body in found).keys() == created.keys()
         yield found

@@ -21,7 +21,7 @@ def test_spans_are_flushed_after_the_drain(monkeypatch):
     for name in ("worker_process_init", "worker_process_shutdown"):
         monkeypatch.setattr(signals, name, Signal(name=name))
     namespace = {}
-    find_example("howto/monitor.md", "def begin_tracing").run(namespace)
+    find_example("howto/celery.md", "def begin_tracing").run(namespace)
 
     # Celery imports the app's tasks, which connect their receiver, after the project's celery.py.
     @signals.worker_process_shutdown.connect

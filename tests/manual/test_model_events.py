@@ -131,7 +131,7 @@ def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, de
         next(serializers.deserialize("python", rows)).save()
         return [(name, data["status"]) for name, data in deliver()]
 
-    example = run_example("howto/model-events.md", "def emit_raw_save")
+    example = run_example("reference/model-events.md", "def emit_raw_save")
     request.addfinalizer(lambda: pre_save.disconnect(example.emit_raw_save, shop.Order))
     request.addfinalizer(lambda: post_save.disconnect(example.emit_raw_save, shop.Order))
     assert save_raw("open") == [("order.created", "open")]
@@ -224,7 +224,9 @@ def test_schema_accepts_a_retired_choice(shop, customer, run_example, settings, 
     shop.Order._meta.get_field("status").choices = [("open", "Open")]
     serializer = run_example("howto/model-events.md", "# shop/serializers.py").OrderSerializer
     if has_remedy:
-        serializer = run_example("howto/model-events.md", "class OrderEventSerializer").OrderEventSerializer
+        serializer = run_example(
+            "reference/model-events.md", "class OrderEventSerializer"
+        ).OrderEventSerializer
     connect(serializer, shop.Order, register_types=True)
     with nullcontext() if has_remedy else pytest.raises(InvalidEvent, match="status"):
         shop.Order.objects.create(customer=customer, status="retired")

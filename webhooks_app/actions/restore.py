@@ -1,4 +1,8 @@
-"""Make up for what the delivery database has lost in a restore or a failover."""
+"""Make up for what the delivery database has lost in a restore or a failover.
+
+A restored database assigns the keys of lost deliveries again. MCP's message IDs derive from a delivery's key
+and must not change for a retry, so a restore skips keys.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,8 @@
-"""Decide what a worker does after a pass, in which it polls, fans out new events and claims deliveries."""
+"""Decide what a worker does after a pass, in which it polls, fans out new events and claims deliveries.
+
+After a pass that found work, the worker pauses for 25 ms. If a notification is only about new events,
+`webhooks_run` skips the poll, and pauses for 7 ms per event, up to 25 ms.
+"""
 
 from dataclasses import dataclass, replace
 from typing import Final

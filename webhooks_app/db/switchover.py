@@ -1,4 +1,11 @@
-"""Move the connections of long-lived threads to the new primary after a switchover."""
+"""Move the connections of long-lived threads to the new primary after a switchover.
+
+A thread that finds no work never writes, so a former primary gives it no error. Each long-lived thread
+therefore asks whether its connections are read-only.
+
+A database that loses commits also assigns keys and revisions again, so a cached endpoint is also identified
+by its public ID and the time of its last change. See `ConfigVersion` in `destinations.config`.
+"""
 
 import logging
 import math

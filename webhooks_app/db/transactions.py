@@ -1,4 +1,10 @@
-"""Short transactions for the delivery pipeline, with retries after transient database errors."""
+"""Short transactions for the delivery pipeline, with retries after transient database errors.
+
+On PostgreSQL, work that is safe to repeat commits asynchronously: fan-out, leases, the sweep and the batches
+of jobs. Recording commits synchronously, which makes the earlier stages durable too. So does a fan-out from
+an outbox in another database, because the event would be lost if that database marked it as processed and a
+crash then undid its deliveries.
+"""
 
 import logging
 import time

@@ -1,4 +1,13 @@
-"""How much memory the bodies of a send group need. `scheduling.admission` has the budget for it."""
+"""How much memory the bodies of a send group need. `scheduling.admission` has the budget for it.
+
+Fan-out stores each event's size, so a worker claims only what fits and loads no body that must wait. It
+claims about 8 MiB at a time, and serves the connections that are ready before it claims more. A worker with
+little CPU time therefore starts fewer requests, instead of letting the open ones time out. It keeps recording
+results meanwhile.
+
+An endpoint that waits for memory while its own requests hang is polled less and less often, so that hundreds
+of them do not delay a healthy endpoint's turn. The rule is in `lease.claim`.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable

@@ -1,6 +1,10 @@
 """The wake-up messages, and the thread that publishes them so that a slow broker does not delay the caller.
 
 A message is only the name of a task. In this module, "broker" always means the Celery broker.
+
+However many processes emit, a Celery pool runs at most 25 wake-ups of each kind per second. With Redis as the
+broker, the surplus is not sent. With other brokers, the worker discards it without task signals. A transport
+without an event loop, such as `filesystem://`, runs every wake-up.
 """
 
 import logging

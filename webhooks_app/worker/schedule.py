@@ -3,6 +3,8 @@
 A pass polls the database, fans out new events and claims due deliveries. The processes of a Celery pool share
 one schedule, so that an idle or lightly loaded pool polls as rarely as a single process. All times are on the
 monotonic clock, which the processes of a machine share.
+
+A busy process leaves the next pass to the others, which spreads a backlog across the pool.
 """
 
 import ctypes

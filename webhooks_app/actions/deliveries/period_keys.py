@@ -2,6 +2,8 @@
 
 Only the events of a tenant or partner are indexed by time. `db.time_keys` finds the keys that were assigned
 during a period, and this module adds the rows of the period that lie elsewhere.
+
+The few events whose times do not match their keys, such as backdated ones, have a partial index.
 """
 
 from dataclasses import dataclass

@@ -2,6 +2,9 @@
 
 An erasure's criteria are the values of `tenant_id`, `identity_id`, `subject` and `channel` that an event must
 have.
+
+An erasure must not rely on the order of keys, as `db.time_keys` does. It reads a tenant's outbox entries from
+three partial indexes, one for each state of an entry.
 """
 
 from collections.abc import Collection, Mapping, Sequence

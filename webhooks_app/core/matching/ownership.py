@@ -2,6 +2,7 @@
 
 Fan-out applies this rule when it creates a delivery, and sending applies it again. A delivery refers to its
 event only by primary key, and a database that was copied without its sequences gives that key to a new event.
+The second check uses only columns that sending already reads.
 """
 
 from typing import Protocol

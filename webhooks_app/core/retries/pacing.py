@@ -5,6 +5,28 @@ which, so the limit is the number of requests that a queue would complete in a t
 receiver with spare capacity then completes more, which raises the limit again.
 
 Some receivers with spare capacity look like a queue. `min_in_flight` states that capacity.
+
+A receiver that is slow even without a queue gets more time: one and a half times its usual response time, up
+to three quarters of the timeout.
+
+The limit changes as follows:
+
+- If a request succeeds, the limit grows by one, but is capped at the number of requests that the receiver can
+  complete in a third of the timeout. That cap can also lower it. One quick response does not prove room for
+  100 requests.
+- If the receiver returns only errors, the limit does not grow beyond 7. A proxy's quick error says nothing
+  about the server behind it.
+- If even a request that is sent alone takes more than half of the timeout, the limit grows to at least 7. The
+  receiver is slow without a queue, so fewer requests would not make it faster.
+- If a quick receiver hangs on some requests, the cap rises by their number, because they must not delay other
+  events.
+- If a receiver that takes more than a second times out, or fails three times in a row, the limit is halved,
+  but not below 7. The receiver may have reached its capacity. For ten minutes after any failure, the limit
+  grows slowly, or not at all after status 429.
+- If requests time out while none succeeds, or time out while connecting, the limit is halved, down to 1,
+  because hanging requests occupy the worker.
+- If the receiver responds with status 429, or with a rate limiter's 503, the limit is halved, because the
+  backlog would keep overloading it. See docs/reference/policies.md#rate-limiters-that-respond-with-503.
 """
 
 import math

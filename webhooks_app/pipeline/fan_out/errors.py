@@ -1,7 +1,8 @@
 """Handle fan-out errors: find the entries that cause them, and postpone the affected tenants.
 
 When an entry fails, the worker fans out a control event, which is a minimal event of the same tenant, and
-rolls it back. If the control event succeeds, the entry itself caused the error.
+rolls it back. If the control event succeeds, the entry itself caused the error, and only then is it
+quarantined. Otherwise, the worker retries that tenant with backoff while others continue.
 """
 
 from collections.abc import Callable, Sequence

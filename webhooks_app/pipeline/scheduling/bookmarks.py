@@ -11,6 +11,9 @@ same rows as it would without the bookmark, so a late commit cannot be overtaken
 
 The exception is an entry that becomes pending again and keeps its old transaction ID, for example because a
 process of an earlier release cancels it. It waits for the next complete read, which replaces the bookmark.
+
+The cost that still grows is PostgreSQL's check of the primary key, whenever a state row gets a new poll time
+or moves to another page. A worker with a bookmark therefore changes poll times less often.
 """
 
 import time

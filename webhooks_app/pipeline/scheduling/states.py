@@ -2,6 +2,10 @@
 
 Any code that claims, records or changes pending deliveries must hold the locks on their endpoints' state
 rows. Rate-limit and quota buckets are locked afterward, in key order.
+
+To avoid deadlocks, every transaction locks in this order: the lock that allows one fan-out at a time,
+`Endpoint`, `EndpointState` by primary key, `Delivery` by primary key, and `Attempt`. A worker waits at most
+250 ms for a locked row, and then serves other endpoints.
 """
 
 import time

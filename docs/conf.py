@@ -10,8 +10,9 @@ extensions = ["myst_parser", "sphinxcontrib.mermaid", "scripts.manual.navigation
 
 # The source directory is the repository root, so the same relative links work on the site and on a git host.
 root_doc = "docs/README"
-include_patterns = ["*.md", "docs/**"]
-exclude_patterns = [".*", "build", "data", "tests"]
+include_patterns = ["*.md", "docs/**", "tests/README.md"]
+# The last pattern keeps Sphinx out of the folders in tests/, but does not match the README there.
+exclude_patterns = [".*", "build", "data", "tests/[a-z]*"]
 
 myst_heading_anchors = 6
 myst_fence_as_directive = ["mermaid"]

@@ -1,4 +1,4 @@
-"""Which tests each command runs. `CONTRIBUTING.md` describes the three sizes.
+"""Which tests each command runs. `tests/README.md` describes the three sizes.
 
 `tests/support/plugins/tiers.py` adds the markers that the suites select: `rest` for a test that is slow or
 needs more than PostgreSQL and Redis, `quick` for those of `make test`, and `guard` for those in `GUARDS`.

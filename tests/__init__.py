@@ -1,4 +1,4 @@
 """The test suite. Its folders mirror the app's packages, beside the suites that cross them.
 
-CONTRIBUTING.md describes the suites and the commands that run them.
+README.md in this folder describes the suites and the commands that run them.
 """

@@ -1,7 +1,7 @@
 """The upgrade page, the changelog and the version agree with the record of the releases.
 
 A release's commit sets the version, and a second commit adds it to the table. It may stay unrecorded until
-the next version starts. See `docs/howto/release.md`.
+the next version starts. See `docs/contributing/release.md`.
 """
 
 import gzip
@@ -62,4 +62,4 @@ def test_changed_package_does_not_keep_the_version_of_a_named_release():
     changes = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     if changes.returncode:
         pytest.skip(f"not run, optional: the git history does not include version {__version__}")
-    assert not changes.stdout, 'See "Start the next version" in docs/howto/release.md.'
+    assert not changes.stdout, 'See "Start the next version" in docs/contributing/release.md.'

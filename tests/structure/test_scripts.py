@@ -206,7 +206,7 @@ def test_pip_is_enough_to_create_an_environment(monkeypatch, tmp_path):
 
 def test_documented_make_targets_exist():
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")):
+    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "tests/README.md"):
         assert set(re.findall(r"`make ([a-z-]+)", page.read_text())) <= targets, page
 
 

@@ -130,7 +130,7 @@ def test_workflow_runs_every_part():
 
 def read_table(heading):
     """Return the names in each cell of the table on the release page whose first column has this heading."""
-    text = (ROOT / "docs/howto/release.md").read_text()
+    text = (ROOT / "docs/contributing/release.md").read_text()
     rows = text[text.index(f"| {heading} |") :].partition("\n\n")[0].splitlines()[2:]
     return [[re.findall("`(.+?)`", cell) for cell in row.strip("|").split("|")] for row in rows]
 

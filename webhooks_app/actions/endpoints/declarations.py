@@ -1,6 +1,6 @@
 """Declare each field of an endpoint, with the rules that all interfaces share.
 
-CONTRIBUTING.md describes how to add a field.
+See "Add an endpoint option" in docs/contributing/recipes.md.
 """
 
 from collections.abc import Callable, Mapping

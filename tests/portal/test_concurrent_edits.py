@@ -73,7 +73,7 @@ PAIRS = [pair for index in range(len(ORDER) - 1) for pair in permutations(ORDER[
 def test_different_settings_are_merged(editor, theirs, mine):
     create(events=["order.paid"], rate_limit={"per_second": 5})
     page = open_form(editor)
-    editor.save(page, **EDITS[theirs][0])
+    editor.save(**EDITS[theirs][0])
     saved = editor.save(page, **EDITS[mine][0])
     assert EDITS[theirs][1](saved)
     assert EDITS[mine][1](saved)
@@ -268,3 +268,51 @@ def test_admin_page_of_an_earlier_release_is_merged(editor):
     assert CONFLICT in editor.edit(page, initial_fingerprints=fingerprints, url=f"{URL}/mine").text
     saved = editor.save(page, initial_fingerprints=fingerprints, description="Mine")
     assert (saved.url, saved.description) == (OTHER_URL, "Mine")
+
+
+def test_undoing_a_change_after_the_back_button_is_not_ignored(editor):
+    endpoint = create(description="Old")
+    page = open_form(editor)
+    editor.save(page, url=OTHER_URL)
+    endpoints.update(endpoint, channels=["eu"])
+    # The browser has kept the page with its input.
+    editor.save(page, url=OTHER_URL, description="New")
+    conflict = editor.edit(page, url=URL, description="Old")
+    assert summary_links(conflict) == ["url", "description"]
+    saved = editor.save(conflict)
+    assert (saved.url, saved.description, saved.channels) == (URL, "Old", ["eu"])
+
+
+@pytest.mark.parametrize(
+    "secret",
+    [
+        {"auth_method": "bearer", "bearer_token": "hush"},
+        {"auth_method": "basic", "basic_username": "hush", "basic_password_is_empty": "on"},
+        {"header_0_name": "X-Api-Key", "header_0_value": "hush"},
+    ],
+)
+def test_secret_is_not_saved_for_a_host_that_the_user_has_not_seen(editor, secret):
+    endpoint = create()
+    page = open_form(editor)
+    endpoints.update(endpoint, url=OTHER_URL)
+    conflict = editor.edit(page, **secret)
+    assert not Endpoint.objects.get().headers
+    assert summary_links(conflict)[0] == "url"
+    assert "hush" not in conflict.text
+    assert fields_of(conflict.text)["url"] == OTHER_URL
+    endpoints.update(endpoint, url=f"{OTHER_URL}/new")
+    assert editor.save(conflict, **secret).headers
+
+
+def test_secret_in_a_section_that_has_disappeared_is_not_dropped_silently(portal, settings):
+    configure(settings, PORTAL_OPTIONS=["bearer"])
+    endpoint = create()
+    page = open_form(portal)
+    endpoints.update(endpoint, authentication={"oauth": OAUTH})
+    conflict = portal.edit(page, auth_method="bearer", bearer_token="hush", description="Mine")
+    assert "can no longer be set here" in conflict.text
+    assert "hush" not in conflict.text
+    assert Endpoint.objects.get().description == ""
+    assert portal.save(conflict).description == "Mine"
+    # The loss of a section that the user has left alone is no conflict.
+    assert portal.save(page, channels="eu", csrfmiddlewaretoken="a").description == "Mine"

@@ -292,6 +292,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         check = partial(check_revision, endpoint.revision)
         with submit_once(request, released_by=Exception):
             result = update_endpoint(form.actor, endpoint, form.changes, check=check)
+        form.record_save()
         for warning in result.warnings:
             messages.warning(request, warning)
         self.log_change(request, endpoint, [{"changed": {"fields": sorted(form.changes)}}])

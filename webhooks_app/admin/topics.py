@@ -137,6 +137,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
             try:
                 if form.changes:
                     update_subscription(staff_actor(request), subscription, form.changes)
+                    form.record_save()
                     self.log_change(request, subscription, [{"changed": {"fields": sorted(form.changes)}}])
             except ActionError as error:
                 form.add_action_error(error)

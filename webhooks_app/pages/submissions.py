@@ -1,7 +1,7 @@
 """Protection against duplicate form submissions, such as after a reload or a stopped request."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from secrets import token_urlsafe
@@ -22,6 +22,8 @@ FIELD_NAME: Final = "once"
 TOKEN_LIFETIME: Final = timedelta(days=1)
 # These can differ between two submissions of the same input. `_save` is the admin's button.
 _IGNORED_FIELDS: Final = ("csrfmiddlewaretoken", "_save")
+# The caller of the records that list what a page has saved. Their random token is enough to identify them.
+_PAGE_CALLER: Final = "page"
 
 # Records the endpoint that a submission has added or changed.
 RecordEndpoint = Callable[[Endpoint], None]
@@ -104,6 +106,26 @@ def reject_duplicate(request: HttpRequest, caller: str) -> None:
     rows = IdempotencyRecord.objects.using(conf.current().DATABASE)
     if rows.filter(caller=caller, key=f"form:{_hash_input(request)}").exists():
         raise AlreadySubmitted("", is_edited=False)
+
+
+def record_saved_settings(token: str, names: Collection[str]) -> None:
+    """Record which settings the page with this token has saved."""
+    alias = conf.current().DATABASE
+    now = transactions.db_now(alias)
+    values = {
+        "state": IdempotencyRecord.State.COMPLETED,
+        "headers": {"settings": " ".join(sorted(names))},
+        "started_at": now,
+        "expires_at": now + TOKEN_LIFETIME,
+    }
+    IdempotencyRecord.objects.using(alias).update_or_create(values, caller=_PAGE_CALLER, key=_hash(token))
+
+
+def load_saved_settings(token: str) -> set[str]:
+    """Return the names of the settings that the page with this token has saved."""
+    rows = IdempotencyRecord.objects.using(conf.current().DATABASE)
+    record = rows.filter(caller=_PAGE_CALLER, key=_hash(token)).first()
+    return set(record.headers.get("settings", "").split()) if record else set()
 
 
 def _hash_input(request: HttpRequest) -> str:

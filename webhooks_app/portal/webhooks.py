@@ -161,6 +161,7 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
                 # The revision keeps a retry from saving twice.
                 with submit_once(request, actor, released_by=Exception):
                     update_endpoint(actor, endpoint, form.changes, check=check)
+                form.record_save()
         except ActionError as error:
             form.add_action_error(error, summary=" ".join(describe_error(error)))
             if error.code == "conflict":  # The user has now been warned, so accept the next submission.

@@ -17,9 +17,12 @@ from django.utils.crypto import salted_hmac
 from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 
+from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
+from .. import submissions
 from .base import M, Section, SectionedForm, Setting, Values
+from .secrets import SECRET_SUFFIXES
 
 FINGERPRINTS_FIELD: Final = "initial_fingerprints"
 # The first word of the field. Without it, the fingerprints are those of an earlier release's admin.
@@ -48,8 +51,7 @@ class SavedSetting:
 
     def _hash(self, values: Mapping[str, Any]) -> str:
         parsed = {name: _parse(field, values[name]) for name, field in self._setting.fields.items()}
-        text = json.dumps(parsed, sort_keys=True, default=str)
-        return sha256(text.encode()).hexdigest()[:_FINGERPRINT_LENGTH]
+        return _compute_fingerprint(parsed)
 
     def _hash_input(self, data: QueryDict) -> str:
         fields = self._setting.fields.items()
@@ -101,6 +103,16 @@ class SavedSetting:
         return str(labels.get(text, text))
 
 
+def _compute_fingerprint(value: object) -> str:
+    text = json.dumps(value, sort_keys=True, default=str)
+    return sha256(text.encode()).hexdigest()[:_FINGERPRINT_LENGTH]
+
+
+def _compute_origins_fingerprint(saved: SectionedForm[Any]) -> str:
+    target = parse_stored_url(saved.initial.get("url", ""))
+    return _compute_fingerprint(sorted(target.origins) if target else [])
+
+
 def _parse(field: forms.Field, value: Any) -> Any:
     """Return a value in a form that is the same before and after a round trip through a browser."""
     if isinstance(value, str) and isinstance(field.widget, forms.widgets.Input):
@@ -131,6 +143,10 @@ class MergingForm(SectionedForm[M]):
 
     def __init__(self, data: QueryDict | None, **kwargs: Any) -> None:
         self._conflicts: list[SavedSetting] = []
+        # The first field names of the settings that this page saves, or has saved in an earlier submission.
+        self._written: set[str] = set()
+        self._has_unseen_origin = False
+        self._is_stale = False
         self.is_merged = False
         saved: SectionedForm[M] = self
         if data is not None or kwargs.get("draft") is not None:
@@ -143,6 +159,7 @@ class MergingForm(SectionedForm[M]):
         if saved is self:
             settings = [setting for section in self.sections for setting in _list_saved_settings(section)]
             fingerprints = [fingerprint for setting in settings for fingerprint in setting.fingerprints]
+            fingerprints.append(_compute_origins_fingerprint(self))
             self.initial[FINGERPRINTS_FIELD] = " ".join([_VERSION, *fingerprints])
         else:  # A draft keeps the fingerprints of the page on which it was entered.
             self.initial.setdefault(FINGERPRINTS_FIELD, saved.initial[FINGERPRINTS_FIELD])
@@ -150,6 +167,9 @@ class MergingForm(SectionedForm[M]):
     def _merge(self, submitted: QueryDict, saved: SectionedForm[M]) -> QueryDict:
         data = submitted.copy()
         loaded = set(submitted.get(FINGERPRINTS_FIELD, "").split())
+        self._is_stale = loaded != set(saved.initial[FINGERPRINTS_FIELD].split())
+        if self._is_stale and (token := submitted.get(submissions.FIELD_NAME)):
+            self._written = submissions.load_saved_settings(token)
         for section in saved.sections:
             settings = _list_saved_settings(section)
             is_submitted = section.is_in(submitted)
@@ -157,10 +177,17 @@ class MergingForm(SectionedForm[M]):
             if not is_submitted and not any(setting.is_outdated(loaded) for setting in settings):
                 continue
             for setting in settings:
-                if not is_submitted or not setting.is_edited(submitted, loaded):
+                # The Back button can restore a page that has saved a setting. The loaded value is then an
+                # edit too, with which the user undoes that change.
+                untouched = set() if setting.names[0] in self._written else loaded
+                if not is_submitted or not setting.is_edited(submitted, untouched):
                     setting.copy_to(data)
-                elif setting.is_outdated(loaded):
+                    continue
+                self._written.add(setting.names[0])
+                if setting.is_outdated(loaded):
                     self._conflicts.append(setting)
+        is_url_replaced = data.get("url") != submitted.get("url")
+        self._has_unseen_origin = is_url_replaced and _compute_origins_fingerprint(saved) not in loaded
         return data
 
     def full_clean(self) -> None:
@@ -171,8 +198,31 @@ class MergingForm(SectionedForm[M]):
         for setting in self._conflicts:
             name = setting.names[0]
             self.add_error(name if name in self.fields else None, setting.describe_conflict())
+        if self._is_stale:
+            self._check_entered_secrets()
         data: Any = self.data
         data[FINGERPRINTS_FIELD] = self.initial[FINGERPRINTS_FIELD]
+
+    def _check_entered_secrets(self) -> None:
+        """Report a secret that another change would send to a new host, or has left without a field."""
+        secrets = [field for field in self if getattr(field.field, "is_secret", False) and field.data]
+        if self._has_unseen_origin and any(field.name != "url" for field in secrets):
+            self.has_conflicts = True
+            message = _("The host was changed after you opened the page. Check it before you enter a secret.")
+            self.add_error("url", message)
+        unknown = self.data.keys() - {*self.fields, "csrfmiddlewaretoken"}
+        if any(name.endswith(SECRET_SUFFIXES) and self.data[name] for name in unknown):
+            self.has_conflicts = True
+            message = _(
+                "After another change, the credentials that you entered can no longer be set here. "
+                "Save again to continue without them."
+            )
+            self.add_error(None, message)
+
+    def record_save(self) -> None:
+        """Remember which settings have been saved, in case the same page is submitted again."""
+        if self._written and (token := self.data.get(submissions.FIELD_NAME)):
+            submissions.record_saved_settings(token, self._written)
 
 
 def _omit_draft(arguments: Values) -> Values:

@@ -101,8 +101,9 @@ def test_new_address_updates_the_orders_but_a_login_does_not(connected, shop, cu
     assert [(name, data["email"]) for name, data in deliver()] == [("order.updated", "new@example.com")]
 
 
-def test_closing_an_account_emits_one_event(connected, run_example, shop, customer):
+def test_closing_an_account_emits_one_event(connected, run_example, shop, customer, settings):
     shop.Order.objects.bulk_create(shop.Order(customer=customer) for _ in range(3))
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "REQUIRE_TENANT": True}  # As in the guide.
     expected = [("account.closed", {"customer_id": customer.pk})]
     run_example("howto/model-events.md", "def close_account").close_account(customer)
     assert (shop.Order.objects.count(), events()) == (0, expected)

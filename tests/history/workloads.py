@@ -23,7 +23,8 @@ PERIODS = ("since={hour_ago}", "since={start}&until={end}", "until={first_day}")
 LAST_HOUR = {"since": "{hour_ago}"}
 PAST_PERIOD = {"since": "{start}", "until": "{end}"}
 CONFIRMED = {"confirmed": "1"}
-# Reasons to grow. If a user can act on one, state it under "A long history" in `docs/reference/query-limits.md`.
+# Reasons to grow. If a user can act on one, state it under "A long history" in
+# `docs/reference/query-limits.md`.
 ALL_ENDPOINTS = {"tenants": "It counts or checks the states of all endpoints."}
 EACH_TENANT = {"tenants": "It finds each tenant's old events with that tenant's part of the index."}
 SMALL_TABLE = {"events": "While a table is small, the planner sorts all of a tenant's rows for a first page."}

@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 from dataclasses import dataclass
 from datetime import time
 
@@ -109,6 +110,18 @@ def test_satisfied_formats_are_kept(client):
     event_type("a.b", schema=ContactSerializer)
     formats = [field["format"] for field in load_schema(client)["properties"].values()]
     assert formats == ["email", "uri", "date-time", "uuid", "date"]
+
+
+def test_class_with_the_method_of_a_model_needs_no_pydantic(client, monkeypatch):
+    class Order:
+        @classmethod
+        def model_json_schema(cls, mode):
+            return record(total=STRING)
+
+    monkeypatch.setitem(sys.modules, "pydantic.json_schema", None)
+    monkeypatch.delitem(sys.modules, "webhooks_app.event_types.pydantic_formats", raising=False)
+    event_type("a.b", schema=Order)
+    assert load_schema(client)["properties"] == {"total": STRING}
 
 
 @pytest.mark.parametrize(

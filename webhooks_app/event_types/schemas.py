@@ -15,7 +15,6 @@ from ..core.schemas.paths import contains_path, make_optional
 from ..core.schemas.refs import UNIONS, UnresolvedReference, inline_single_uses, normalize
 from ..exceptions import ConfigurationError
 from .annotations import build_dataclass_schema
-from .pydantic_formats import build_exact_generator
 
 Schema: TypeAlias = Mapping[str, Any]
 
@@ -79,6 +78,8 @@ def _convert_source(name: str, source: Any, *, is_dataclass: bool, exact_formats
     if hasattr(source, "model_json_schema"):
         options: dict[str, Any] = {"by_alias": False} if (name, source) in types_without_aliases else {}
         if exact_formats:
+            from .pydantic_formats import build_exact_generator
+
             # A class with a method of its own may not accept a generator, and does not need pydantic.
             with suppress(ImportError, TypeError):
                 exact_options = options | {"schema_generator": build_exact_generator()}

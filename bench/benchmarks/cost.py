@@ -42,7 +42,7 @@ def measure_steady(run: Run, per_second: int, seconds: int, *, is_standalone: bo
 
 
 def disk_growth(run: Run) -> Iterator[Result]:
-    """Measure how much the tables and their indexes grow for each event of a backlog, before any vacuum."""
+    """Measure how much the tables, their indexes and the WAL grow for each event, before any vacuum."""
     events = run.size(10_000, 3_000)
     with run.stage() as stage:
         with connection.cursor() as cursor:
@@ -53,14 +53,22 @@ def disk_growth(run: Run) -> Iterator[Result]:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
         stage.start_worker()
         before = read_table_sizes()
+        wal_before = _read_wal_position()
         filling.commit_events([TENANT] * events)
         stage.measure(events)
+        wal_kb = round((_read_wal_position() - wal_before) / events / 1000, 2)
         growth = {table: (size - before[table]) / events / 1000 for table, size in read_table_sizes().items()}
     by_table = {
         f"{table.removeprefix(TABLE_PREFIX)}_kb": round(kb, 2) for table, kb in growth.items() if kb >= 0.01
     }
-    metrics = {"events": events, "kb_per_event": round(sum(growth.values()), 2), **by_table}
+    metrics = {"events": events, "kb_per_event": round(sum(growth.values()), 2), **by_table, "wal_kb": wal_kb}
     yield Result("disk_growth", metrics, (at_most("kb_per_event", 2.8),))
+
+
+def _read_wal_position() -> int:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_current_wal_insert_lsn() - '0/0'")
+        return int(cursor.fetchone()[0])
 
 
 def read_table_sizes() -> dict[str, int]:

@@ -8,8 +8,9 @@ from celery import current_app
 from bench import filling
 from bench.benchmarks import Run
 from bench.benchmarks.latency import TENANT
+from bench.processes import StandaloneWorker
 from bench.results import Result, at_most
-from bench.stage import Stage
+from bench.stage import STANDALONE_QUEUE, Stage, use_queue
 from webhooks_app import beat_schedule
 
 # PostgreSQL publishes the counters of an idle session within ten seconds.
@@ -33,17 +34,23 @@ def idle_transactions(run: Run) -> Iterator[Result]:
 
 
 def idle_standalone_transactions(run: Run) -> Iterator[Result]:
-    """Count one minute of transactions of `webhooks_run`."""
-    with run.stage() as stage:
+    """Count one minute of transactions of `webhooks_run`, with notifications and without them."""
+    target = at_most("transactions_per_minute", 110)
+    yield Result("idle_run", _count_standalone(run, STANDALONE_QUEUE), (target,))
+    yield Result("idle_run_poll", _count_standalone(run, "poll"))
+
+
+def _count_standalone(run: Run, queue: str) -> dict[str, int]:
+    with run.stage() as stage, use_queue(queue):
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
-        stage.start_worker(is_standalone=True)
+        stage.add_worker(StandaloneWorker(stage.url, queue=queue))
+        stage.warm_up()
         stage.disconnect()
         time.sleep(SETTLE_SECONDS)
         before, _ = _read_counters(stage)
         time.sleep(60)
         after, connections = _read_counters(stage)
-    metrics = {"transactions_per_minute": after - before, "connections": connections}
-    yield Result("idle_run", metrics, (at_most("transactions_per_minute", 110),))
+    return {"transactions_per_minute": after - before, "connections": connections}
 
 
 def _run_beat(seconds: int) -> None:

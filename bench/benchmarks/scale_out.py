@@ -2,12 +2,13 @@
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import cycle, islice
 from typing import Any
 
 from django.db.models import Max
 
-from bench import filling, usage
+from bench import filling, usage, workload
 from bench.benchmarks import Run
 from bench.benchmarks.remote_database import DELAY_MS
 from bench.results import Result, at_least
@@ -65,31 +66,43 @@ def _deliver(stage: Stage, events_per_tenant: int) -> tuple[int, float]:
 
 def fan_out_ceiling(run: Run) -> Iterator[Result]:
     """Measure the fan-out rate with 1 and 4 workers. The endpoints are paused, so nothing is sent."""
-    events_by_endpoints = {1: run.size(20_000, 2_000), 10: run.size(5_000, 500)}
+    events = run.size(20_000, 2_000)
+    # The number of tenants, the endpoints of each, and the events of all.
+    workloads = {
+        "endpoints_1": (1, 1, events),
+        "endpoints_10": (1, 10, events // 4),
+        f"tenants_{workload.TENANTS}": (workload.TENANTS, 1, events),
+    }
     for workers in (1, 4):
         metrics: dict[str, Any] = {}
         with run.stage() as stage:
             _start_workers(stage, workers)
-            for endpoints, events in events_by_endpoints.items():
-                tenant = f"tenant-{endpoints}"
-                for pk in filling.add_endpoints([(tenant, stage.receiver.endpoint("paused"))] * endpoints):
-                    pause(operator("command", "bench"), Endpoint.objects.get(pk=pk))
-                for name, delay_ms in (("local", 0), ("remote", DELAY_MS)):
+            for name, (tenant_count, endpoint_count, event_count) in workloads.items():
+                tenants = [f"{name}-{number}" for number in range(tenant_count)]
+                _add_paused_endpoints(stage, tenants * endpoint_count)
+                backlog = list(islice(cycle(tenants), event_count))
+                for place, delay_ms in (("local", 0), ("remote", DELAY_MS)):
                     stage.relay.set_delay(delay_ms)
-                    metrics[f"{name}_endpoints_{endpoints}_events_per_s"] = _fan_out(stage, tenant, events)
+                    metrics[f"{place}_{name}_events_per_s"] = _fan_out(stage, backlog)
         yield Result(f"fan_out_workers_{workers}", {**metrics, "ticks_needed": stage.ticks})
 
 
-def _fan_out(stage: Stage, tenant: str, events: int) -> int:
-    """Commit a backlog and return the number of events that are fanned out per second."""
-    expected = Event.objects.count() + events
-    filling.commit_events([tenant] * events)
+def _add_paused_endpoints(stage: Stage, tenants: Sequence[str]) -> None:
+    url = stage.receiver.endpoint("paused")
+    for pk in filling.add_endpoints([(tenant, url) for tenant in tenants]):
+        pause(operator("command", "bench"), Endpoint.objects.get(pk=pk))
+
+
+def _fan_out(stage: Stage, tenants: Sequence[str]) -> int:
+    """Commit an event for each listed tenant, and return how many are fanned out per second."""
+    expected = Event.objects.count() + len(tenants)
+    filling.commit_events(tenants)
     started = time.monotonic()
     stage.wake()
     # Counting rows would slow the database, so wait for the primary keys first.
     stage.wait(lambda: _last_event_pk() >= expected, progress=_last_event_pk)
     stage.wait(lambda: Event.objects.count() >= expected)
-    return round(events / (time.monotonic() - started))
+    return round(len(tenants) / (time.monotonic() - started))
 
 
 def _last_event_pk() -> int:

@@ -122,6 +122,9 @@ def _get_token(login: Login) -> str:
         "iat": now,
         "exp": now + TOKEN_SECONDS,
     }
-    token = jwt.encode(claims, account.key, algorithm="RS256", headers={"kid": account.key_id})
+    # PyJWT 2.16 adds this class, and deprecates other keys.
+    key_class = getattr(jwt, "Key", None)
+    key = key_class.load(account.key, "RS256") if key_class else account.key
+    token = jwt.encode(claims, key, algorithm="RS256", headers={"kid": account.key_id})
     _tokens.set(login, token, TOKEN_CACHE_SECONDS)
     return token

@@ -25,7 +25,9 @@ def read_choices(portal, path, name):
 
 
 def test_choices_for_agents_and_migrations_are_hidden_by_default(portal):
-    assert not re.findall("(?i)svix|django-webhook|a2a|mcp event", portal.client.get("/portal/add/").text)
+    page = portal.client.get("/portal/add/").text
+    # The form's random tokens can contain "a2a".
+    assert not re.findall(r"(?i)\b(?:svix|django-webhook|a2a\b|mcp event)", page)
     assert summary_links(portal.add(format="mcp", signing="svix")) == ["format", "signing"]
     endpoint = create(format="django-webhook", signing=["svix"])
     assert portal.save(description="Kept").format == "django-webhook"

@@ -10,10 +10,11 @@ from .host import ROOT, lowest_versions, run, uv
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once, pytest.mark.long]
 
-CLIENTS = ("amqp", "botocore", "kafka-python", "nats-py", "redis")
+CLIENTS = ("amqp", "botocore", "kafka-python", "nats-py", "pyjwt", "redis")
 TESTS = [
     *(f"tests/destinations/test_{name}.py" for name in ("kafka", "nats", "rabbitmq", "redis_streams", "s3")),
     "tests/destinations/test_aws.py",
+    "tests/destinations/test_pubsub.py",
     "tests/compat/test_private_members.py",
     "tests/destinations/test_nats_connections.py",
     "tests/destinations/test_clusters.py::TestRedis",
@@ -71,6 +72,6 @@ def test_lowest_clients(tmp_path: Path):
 
 if EXPECTED_VARIABLE in os.environ:
 
-    @pytest.mark.parametrize("module", ["amqp", "botocore", "kafka", "nats", "redis"])
+    @pytest.mark.parametrize("module", ["amqp", "botocore", "jwt", "kafka", "nats", "redis"])
     def test_clients_are_imported_from_the_overlay(module: str):
         assert __import__(module).__file__.startswith(os.environ[EXPECTED_VARIABLE])

@@ -283,6 +283,15 @@ def test_undoing_a_change_after_the_back_button_is_not_ignored(editor):
     assert (saved.url, saved.description, saved.channels) == (URL, "Old", ["eu"])
 
 
+def test_rejected_change_causes_no_conflict_after_the_back_button(editor):
+    endpoint = create(description="Old")
+    page = open_form(editor)
+    assert summary_links(editor.edit(page, url="https://10.0.0.1/in", description="Mine")) == ["url"]
+    endpoints.update(endpoint, description="Theirs")
+    saved = editor.save(page, url=OTHER_URL)
+    assert (saved.url, saved.description) == (OTHER_URL, "Theirs")
+
+
 @pytest.mark.parametrize(
     "secret",
     [

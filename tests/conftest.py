@@ -1,4 +1,4 @@
-"""Suite-wide rules: connect only to loopback, leak no threads, and run `pg` tests only on PostgreSQL."""
+"""Suite-wide rules: use only loopback, leak no threads or event types, and run `pg` tests on PostgreSQL."""
 
 import os
 import threading
@@ -97,6 +97,16 @@ def loopback_only() -> Iterator[list[str]]:
     network.attempts.clear()
     yield network.attempts
     assert not network.attempts, f"the test tried to leave loopback: {network.attempts}"
+
+
+@pytest.fixture(autouse=True)
+def no_event_type_left() -> Iterator[None]:
+    """Forget the event types that a test registers, because they change later tests' pages and warnings."""
+    registry = import_module("webhooks_app.event_types")._types
+    before = dict(registry)
+    yield
+    registry.clear()
+    registry.update(before)
 
 
 @pytest.fixture(autouse=True)

@@ -16,7 +16,6 @@ from webhooks_app import (
     broadcast,
     endpoints,
     event_type,
-    event_types,
     list_outcomes,
     tasks,
     withdraw_events,
@@ -32,11 +31,6 @@ from webhooks_app.worker import inline
 __all__ = ["clock", "wait"]
 
 pytestmark = pytest.mark.django_db
-
-
-@pytest.fixture(autouse=True)
-def _own_event_types(monkeypatch):
-    monkeypatch.setattr(event_types, "_types", dict(event_types._types))
 
 
 def outcome_at(endpoint, event_id, **options):

@@ -84,7 +84,8 @@ def test_jitter_is_twenty_percent_per_delivery(simulation: Simulation):
 @pytest.mark.slow
 def test_delays_are_reproducible(simulation: Simulation):
     """A restarted schedule has the same delays to the microsecond."""
-    simulation.subscribe("strict", {"breaker": False})
+    # With long random delays, the two schedules would last long enough to disable the endpoint.
+    simulation.subscribe("strict", STATELESS_OVERRIDES)
     simulation.consumer.always = SERVER_ERROR
     (delivery,) = simulation.emit()
     once = get_retry_delays(simulation.run_schedule(delivery))

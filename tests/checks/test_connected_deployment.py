@@ -58,6 +58,7 @@ def test_listed_models_are_those_whose_receivers_run_in_a_transaction(tables, li
     order = Order.objects.create()
     rows = [order, RushOrder.objects.get(), Coupon.objects.create(), Tag.objects.create()]
     rows += [order.lines.create(), Label.objects.create(order=order, tag=rows[-1])]
+    rows += [proxy.objects.get() for proxy in Tag.__subclasses__()]  # Another test defines one.
     connect(str, **options)
     in_transaction = set()
 

@@ -1,5 +1,6 @@
 """The RabbitMQ topic source, for queues and streams."""
 
+import json
 import re
 import shlex
 import time
@@ -9,12 +10,13 @@ from typing import Any
 
 import amqp
 import pytest
-from django.db import transaction
+from django.db import OperationalError, transaction
 
 from scripts.services import RabbitMQ, Server
 from tests.support.brokers.reading import STRUCTURED, Topics, event, let_claims_lapse, until, worker, written
 from webhooks_app import emit
 from webhooks_app.core.ids import topic_event_id
+from webhooks_app.events import record_drafts
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import RefusedRecord, TopicSubscription
 from webhooks_app.topics.claims import claim_subscription
@@ -190,7 +192,7 @@ class TestQueues(Topics):
             until(lambda: count_messages(server, "kept.rejected") == 1)
 
     def test_time_slices_do_not_exhaust_the_delivery_limit(self, server: Server, monkeypatch: Any) -> None:
-        monkeypatch.setattr("webhooks_app.topics.rabbitmq.TARGET_BATCH_BYTES", 1_000)
+        monkeypatch.setattr("webhooks_app.topics.rabbitmq.TARGET_TRANSACTION_BYTES", 1_000)
         url = self.make(server, "limited", {**QUORUM, "x-delivery-limit": 2})
         publish(server, "limited", [amqp.Message(event(n), content_type=STRUCTURED) for n in range(100)])
         self.subscribe(url)
@@ -202,6 +204,27 @@ class TestQueues(Topics):
                 "default", subscription, stopping=lambda: 99 in written(), sleep=bool, is_time_up=lambda: True
             )
         assert written() == list(range(100))
+
+    def test_database_error_during_a_stop_repeats_no_large_message(self, server, monkeypatch):
+        url = self.make(server, "large")
+        bodies = [json.dumps({"n": n, "padding": "x" * 200_000}).encode() for n in range(40)]
+        self.add(server, "large", bodies, "application/json")
+        self.subscribe(url, event_type="order.changed")
+        transactions = []
+
+        def fail_the_second_transaction(*arguments):
+            transactions.append(arguments)
+            if len(transactions) == 2:
+                raise OperationalError
+            return record_drafts(*arguments)
+
+        monkeypatch.setattr("webhooks_app.topics.store.record_drafts", fail_the_second_transaction)
+        subscription = claim_subscription("default")
+        read_topic("default", subscription, stopping=lambda: len(transactions) == 2, sleep=bool)
+        let_claims_lapse()
+        with worker():
+            until(lambda: 39 in written())
+        assert written() == list(range(40))
 
     def test_queue_cannot_start_at_latest(self, server: Server) -> None:
         with pytest.raises(InvalidRequest, match="from: must be earliest"):

@@ -27,6 +27,8 @@ MAX_BATCH_RECORDS: Final = 500
 READ_WAIT_SECONDS: Final = 1.0
 # A reader stops adding records to a batch once the batch has reached this size.
 TARGET_BATCH_BYTES: Final = 4_000_000
+# A larger batch is split. Storing records takes about ten times their size in memory, in each reader thread.
+TARGET_TRANSACTION_BYTES: Final = 2_000_000
 # The initial number of records per batch, for brokers that cannot limit a read by its size in bytes.
 INITIAL_BATCH_RECORDS: Final = 4
 _BATCH_GROWTH_FACTOR: Final = 4

@@ -3,7 +3,8 @@
 A queue deletes acknowledged messages. A stream retains them, so its offset is stored in the database.
 
 The server sends up to MAX_BATCH_RECORDS messages in advance, whatever their size. The reader takes only one
-batch from the socket, so that the others wait in the server's memory instead of the worker's.
+batch from the socket, so that the others wait in the server's memory instead of the worker's. A batch fits in
+one transaction, because a message without an ID would be repeated if only a part of its batch were stored.
 """
 
 from collections.abc import Collection, Mapping
@@ -30,7 +31,7 @@ from .base import (
     IN_USE,
     MAX_BATCH_RECORDS,
     READ_WAIT_SECONDS,
-    TARGET_BATCH_BYTES,
+    TARGET_TRANSACTION_BYTES,
     Beginning,
     Record,
     Source,
@@ -178,7 +179,7 @@ class _Reader:
         if not self._is_consuming:
             self._consume(exclusive=True)
         self._client.send_heartbeat()
-        while len(self._received) < MAX_BATCH_RECORDS and self._received_bytes < TARGET_BATCH_BYTES:
+        while len(self._received) < MAX_BATCH_RECORDS and self._received_bytes < TARGET_TRANSACTION_BYTES:
             if not (
                 self._client.buffers.has_more
                 or wait_for(self._stream, 0 if self._received else READ_WAIT_SECONDS)
@@ -210,7 +211,7 @@ class _Reader:
             return None  # The server always reports 0 for a stream.
         self._client.request_counts(self._channel, self._queue_name)
         # If more than a batch is ahead of the response, the previous counts are used.
-        while self._client.is_counting and self._received_bytes < TARGET_BATCH_BYTES:
+        while self._client.is_counting and self._received_bytes < TARGET_TRANSACTION_BYTES:
             self._client.blocking_read()
         other_consumer_count = self._client.consumer_count - int(self._is_consuming)
         self.has_competitor = other_consumer_count > 0 and not self._has_single_active_consumer

@@ -22,7 +22,7 @@ from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import OutboxEntry, RefusedRecord, TopicSubscription
 from ..pipeline.statistics.totals import REJECTED_RECORDS, add_to_total
-from .base import STALLED, STORAGE_ERRORS, Record
+from .base import STALLED, STORAGE_ERRORS, TARGET_TRANSACTION_BYTES, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
 from .events import TopicEvent, build_drafts, convert_record
 
@@ -33,8 +33,6 @@ logger = logging.getLogger("webhooks_app.topics")
 MAX_REJECTED_RECORDS: Final = 1_000
 MAX_STORED_BODY_BYTES: Final = 65_536
 MAX_ID_LENGTH: Final = 256
-# A larger batch is split. Storing records takes about ten times their size in memory, in each reader thread.
-TARGET_TRANSACTION_BYTES: Final = 2_000_000
 _UPDATED_FIELDS: Final = ("positions", "events", "refused", "repeats", "last_event_at", "next_at", "error")
 # The reason why each record was rejected, by the record's index in the batch.
 Reasons = dict[int, str]

@@ -320,6 +320,7 @@ def test_events_that_lost_their_worker_run_one_at_a_time(begin):
 
 @pytest.mark.django_db(transaction=True)
 def test_events_without_a_handler_need_no_thread_and_no_further_wakeup(monkeypatch):
+    monkeypatch.setattr(triage, "MAX_CANDIDATES", 2)
     monkeypatch.setattr(triage, "PAGE_SIZE", 5)
     threaded = []
 

@@ -23,6 +23,10 @@ from .schedule import build_failure, filter_due, record_progress
 
 logger = logging.getLogger("webhooks_app.inbound")
 
+# A worker looks for events whenever a handler returns. It reads more than it has threads for, because other
+# workers compete for the same events.
+MAX_CANDIDATES: Final = 50
+# The number of events that it reads if some of them have no handler.
 PAGE_SIZE: Final = 250
 _log_limiter = LogLimiter()
 
@@ -48,9 +52,9 @@ class Triage(NamedTuple):
     has_more: bool
 
 
-def read_due_events(rows: QuerySet[InboundEvent]) -> list[DueEvent]:
-    """Return the first page of the events, in the order in which they became due."""
-    return [DueEvent(*row) for row in rows.order_by("next_at").values_list(*DueEvent._fields)[:PAGE_SIZE]]
+def read_due_events(rows: QuerySet[InboundEvent], limit: int = MAX_CANDIDATES) -> list[DueEvent]:
+    """Return the first of the events, in the order in which they became due."""
+    return [DueEvent(*row) for row in rows.order_by("next_at").values_list(*DueEvent._fields)[:limit]]
 
 
 def triage_events(alias: str, *, skip_suspects: bool = False) -> Triage:
@@ -60,7 +64,10 @@ def triage_events(alias: str, *, skip_suspects: bool = False) -> Triage:
     """
     now = db_now(alias)
     due = filter_due(alias, now)
-    page = read_due_events(due.exclude(error=WORKER_LOST) if skip_suspects else due)
+    rows = due.exclude(error=WORKER_LOST) if skip_suspects else due
+    page = read_due_events(rows, MAX_CANDIDATES)
+    if len(page) == MAX_CANDIDATES and not all(map(_has_handler, page)):
+        page = read_due_events(rows, PAGE_SIZE)
     if not page:
         return Triage([], has_more=False)
     # With outdated statistics, PostgreSQL would read the whole backlog to update one page.
@@ -71,7 +78,7 @@ def triage_events(alias: str, *, skip_suspects: bool = False) -> Triage:
     unwanted_ids: list[int] = []
     waiting: defaultdict[tuple[str, str, int, str], list[int]] = defaultdict(list)
     for event in page:
-        if has_handler(event.provider, event.type, event.headers.get(LEGACY_KEY, "")):
+        if _has_handler(event):
             candidates.append(event)
         elif has_handler_mark(event.headers):
             error = event.error if event.error == PROVIDER_CLASS_ERROR else HANDLER_MISSING
@@ -90,6 +97,10 @@ def triage_events(alias: str, *, skip_suspects: bool = False) -> Triage:
     if count:
         record_progress(alias, now)
     return Triage(candidates, has_more=count > 0 and len(page) == PAGE_SIZE)
+
+
+def _has_handler(event: DueEvent) -> bool:
+    return has_handler(event.provider, event.type, event.headers.get(LEGACY_KEY, ""))
 
 
 def _ignore(due: QuerySet[InboundEvent], ids: Collection[int], now: datetime) -> int:

@@ -3,7 +3,7 @@
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any
 
@@ -53,6 +53,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("pg"):
             item.add_marker(skip)
+
+
+@pytest.fixture
+def configure(settings: Any) -> Callable[..., None]:
+    """Change values of the WEBHOOKS setting for this test."""
+
+    def change(**values: Any) -> None:
+        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
+
+    return change
 
 
 @pytest.fixture(autouse=True)

@@ -140,9 +140,8 @@ def test_call_outside_a_transaction_is_rejected(network):
         ({"expires_at": timezone.now()}, "expires_at"),
     ],
 )
-def test_invalid_arguments_are_rejected_at_the_call(network, monkeypatch, values, path):
+def test_invalid_arguments_are_rejected_at_the_call(network, values, path):
     network(VALIDATE_EVENTS="error", REQUIRE_TENANT=True)
-    monkeypatch.setattr(event_types, "_types", {})
     event_types.event_type(TYPE, schema={"type": "object", "properties": {"version": {"type": "integer"}}})
     with transaction.atomic():
         with pytest.raises(InvalidEvent) as caught:

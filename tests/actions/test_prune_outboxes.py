@@ -1,4 +1,4 @@
-"""An unreachable outbox keeps only its own events from being pruned."""
+"""Pruning with an outbox that is unreachable or has been restored."""
 
 from datetime import timedelta
 
@@ -42,3 +42,11 @@ def test_other_outboxes_are_pruned(alias, batch, network):
     Event.objects.update(outbox_alias="second")
     assert prune(now=later).events == 1
     assert not OutboxEntry.objects.using("second").exists()
+
+
+def test_newer_entry_with_a_reused_key_is_kept():
+    """A restored outbox gives the keys of its lost entries to new ones."""
+    event = make_event()
+    OutboxEntry.objects.filter(pk=event.outbox_id).update(event_id="newer")
+    assert prune(now=timezone.now() + timedelta(days=400)).events == 1
+    assert OutboxEntry.objects.get().event_id == "newer"

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from tests.support.actions.builders import ALL, OPERATOR, make_endpoint
 from tests.support.commands import confirm, run
-from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wakes
+from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
 from webhooks_app import Actor, emit, endpoints, recover_all
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.actions.jobs import recover
@@ -20,7 +20,7 @@ from webhooks_app.models import AuditEntry, Delivery, Downtime, Endpoint, Endpoi
 from webhooks_app.ops.undelivered.downtime import delete_settled_downtimes
 from webhooks_app.worker import inline
 
-__all__ = ["clock", "configure", "receiver", "wait", "wakes"]
+__all__ = ["clock", "receiver", "wait", "wakes"]
 
 pytestmark = pytest.mark.django_db
 

@@ -16,7 +16,7 @@ from tests.support.actions.builders import (
     tenant,
 )
 from tests.support.commands import run
-from tests.support.pipeline.fixtures import configure, receiver, wakes
+from tests.support.pipeline.fixtures import receiver, wakes
 from webhooks_app import Actor, broadcast, cancel_event, emit, on_event, withdraw_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs import withdraw
@@ -26,7 +26,7 @@ from webhooks_app.models import AuditEntry, Delivery, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
 
-__all__ = ["configure", "receiver", "wakes"]
+__all__ = ["receiver", "wakes"]
 
 OUTBOXES = ["default", "second"]
 pytestmark = pytest.mark.django_db(databases=OUTBOXES)

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
-from django.core.cache import cache
 from django.core.exceptions import PermissionDenied
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.http import HttpRequest
@@ -197,7 +196,6 @@ def test_resolver_with_cookies_requires_csrf_token(resolver: None, cookie: str, 
 def test_another_site_cannot_use_up_a_visitors_rate_limit(resolver: None, settings: Any, site: str) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "API_RATE_LIMITS": {"key": 2}}
     settings.CSRF_TRUSTED_ORIGINS = ["https://app.example.com"]
-    cache.clear()
     client = Client(enforce_csrf_checks=True, raise_request_exception=False)
     client.cookies["login_of_the_host"] = "x"
     user, image = Api(client=client), {"HTTP_X_TENANT": "b", "HTTP_SEC_FETCH_SITE": site}

@@ -1,6 +1,6 @@
 """Channels and payload filters in the REST API."""
 
-from webhooks_app.models import Delivery
+from webhooks_app.models import Delivery, IdempotencyRecord
 from webhooks_app.worker import inline
 
 WEBHOOK = {"url": "https://a.hooks.test/in", "events": ["*"], "channels": ["eu"], "filter": {"data.n": 1}}
@@ -28,3 +28,9 @@ def test_errors_have_a_path(mine):
     response = mine.post("/webhooks", {**WEBHOOK, "filter": {"$or": [{"data.n": {"$gt": []}}]}})
     assert "filter/$or/0/data.n/$gt" in response.text
     assert "channels/1" in mine.post("/events", {"type": "a.b", "data": {}, "channels": ["a", "b,c"]}).text
+
+
+def test_preview_is_not_stored_for_an_idempotency_key(mine):
+    path = f"/webhooks/{mine.post('/webhooks', WEBHOOK).json()['id']}/preview-filter"
+    assert mine.post(path, {"filter": {"data.n": 2}}, HTTP_IDEMPOTENCY_KEY="k").status_code == 200
+    assert not IdempotencyRecord.objects.exists()

@@ -7,7 +7,7 @@ from django.urls import reverse
 from tests.support.pipeline.delays import OPERATOR, account_of, later, outcomes
 from tests.support.pipeline.driving import ALIAS
 from tests.support.pipeline.factories import EndpointFactory, emit_for
-from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wakes
+from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
 from tests.support.pipeline.receiver import reply
 from webhooks_app.actions.deliveries import missed
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
@@ -21,7 +21,7 @@ from webhooks_app.ops.undelivered.totals import count_undelivered
 from webhooks_app.portal.delivery_filters import DeliveryFilterForm
 from webhooks_app.worker.jobs import run_jobs
 
-__all__ = ["clock", "configure", "receiver", "wait", "wakes"]
+__all__ = ["clock", "receiver", "wait", "wakes"]
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("wait", "tenants")]
 scopes = pytest.mark.parametrize("tenant_id", ["a", None], ids=["tenant", "platform"])

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from io import BytesIO
 from typing import Any
 
 import pytest
@@ -235,3 +236,10 @@ def test_event_keeps_its_partner_after_tenant_moves(api: Callable[..., Api]) -> 
 @pytest.mark.parametrize("event_id", ["evt_x", "%00", "a%00b", "%ed%a0%80", "x" * 65, "ä", "a b"])
 def test_unknown_event_ids(mine: Api, event_id: str) -> None:
     assert mine.get(f"/events/{event_id}").json()["code"] == "event_not_found"
+
+
+def test_chunked_event_is_stored(mine: Api) -> None:
+    body = BytesIO(json.dumps(BODY).encode())
+    environ = {"wsgi.input": body, "wsgi.input_terminated": True, "CONTENT_LENGTH": ""}
+    assert mine.post("/events", b" ", HTTP_TRANSFER_ENCODING="chunked", **environ).status_code == 202
+    assert envelope()["data"] == BODY["data"]

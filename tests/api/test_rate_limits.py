@@ -36,10 +36,10 @@ def frozen_time(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
 
 
 @pytest.fixture
-def limits(settings: Any) -> Limits:
+def limits(configure: Any) -> Limits:
     def set_(**values: int | None) -> None:
         everything: dict[str, int | None] = {"key": None, "tenant": None, "partner": None, "operation": None}
-        settings.WEBHOOKS = {**settings.WEBHOOKS, "API_RATE_LIMITS": {**everything, **values}}
+        configure(API_RATE_LIMITS=everything | values)
 
     return set_
 

@@ -109,9 +109,8 @@ def test_duplicate_url_is_reported(mine: Api) -> None:
     assert mine.post("/webhooks", again).json()["same_url"] == [first]
 
 
-def test_likely_mistakes_produce_warnings(api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_likely_mistakes_produce_warnings(api: Callable[..., Api]) -> None:
     operator = api("platform")
-    monkeypatch.setattr(catalogue, "_types", {})
     Tenant.objects.create(pk="globex")
     slips = {**BODY, "events": ["order.payed", "orders.*"], "tenant_id": "Globex"}
     assert [warning[:12] for warning in operator.post("/webhooks", slips).json()["warnings"]] == [

@@ -13,7 +13,6 @@ from scripts.servers.aws import Aws
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, install_missing
 from tests.destinations.conftest import close_pooled_connections
 from tests.destinations.kafka_logins import Gate
-from tests.portal.editing import configure
 from tests.support.brokers import aws
 from tests.support.brokers.conformance import Tunnel
 from tests.support.brokers.nats import USERS, NatsCase
@@ -34,10 +33,10 @@ TOPIC_ARN = "arn:aws:sns:eu-west-1:123456789012:orders"
 
 
 @pytest.fixture
-def customer(scene, inspector, live_server, settings):
+def customer(scene, inspector, live_server, configure):
     hosts = dict.fromkeys(("*.amazonaws.com", "*.googleapis.com", "*.example.com"), ("127.0.0.1",))
     kinds = [kind for kind in KINDS if kind != "memory"]
-    configure(settings, DESTINATIONS=kinds, DEV_RECEIVERS=True, STATIC_HOSTS=hosts)
+    configure(DESTINATIONS=kinds, DEV_RECEIVERS=True, STATIC_HOSTS=hosts)
     scene.work()
     return Customer(inspector.page, live_server.url)
 
@@ -49,13 +48,13 @@ def stack():
 
 
 @pytest.fixture
-def route(stack, settings, monkeypatch, tmp_path):
+def route(stack, configure, monkeypatch, tmp_path):
     """Return a function that makes a local server respond to a provider's host name, with TLS."""
 
     def route(scheme, host, port):
         tunnel = stack.enter_context(closing(Tunnel(port, name=host)))
         tunnel.authority.cert_pem.write_to_path(tmp_path / host)
-        configure(settings, CA_BUNDLE=str(tmp_path / host))
+        configure(CA_BUNDLE=str(tmp_path / host))
         monkeypatch.setitem(get_broker(f"{scheme}://").ports, scheme, tunnel.port)
 
     return route
@@ -226,9 +225,8 @@ def test_embedded_form_shows_the_converted_address(customer, other_site, live_se
         expect(frame.get_by_role("main")).to_contain_text(f"sns://sns.eu-west-1.amazonaws.com/{TOPIC_ARN}")
 
 
-def test_pages_are_accessible(customer, inspector, settings):
+def test_pages_are_accessible(customer, inspector, configure):
     configure(
-        settings,
         DEV_RECEIVERS=False,
         REQUIRE_HTTPS=True,
         AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender",

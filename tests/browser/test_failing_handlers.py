@@ -2,14 +2,13 @@
 
 from django.db.models.functions import Now
 
-from webhooks_app.inbound import handlers, webhook_handler
+from webhooks_app.inbound import webhook_handler
 from webhooks_app.inbound.processing import process_due
 from webhooks_app.models import InboundEvent
 
 
-def test_operator_repairs_a_failing_handler(scene, inspector, operator, settings, monkeypatch):
+def test_operator_repairs_a_failing_handler(scene, inspector, operator, settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "INBOUND_SECRETS": {"stripe": "whsec_x"}}
-    monkeypatch.setattr(handlers, "_entries", [])
     orders = {}
 
     @webhook_handler("stripe")

@@ -6,11 +6,11 @@ from django.utils import timezone
 from playwright.sync_api import expect
 
 from tests.support.pages import rows
-from webhooks_app.inbound import handlers, webhook_handler
+from webhooks_app.inbound import webhook_handler
 from webhooks_app.inbound.processing import process_due
 
 
-def test_operator_retries_a_failing_event(scene, inspector, operator, settings, monkeypatch):
+def test_operator_retries_a_failing_event(scene, inspector, operator, settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "INBOUND_SECRETS": {"stripe": "whsec_1"}}
     next_at = timezone.now() + timedelta(hours=12)
     event = rows.inbound(attempts=9, error="KeyError in shop.webhooks.add_credit", next_at=next_at)
@@ -36,7 +36,6 @@ def test_operator_retries_a_failing_event(scene, inspector, operator, settings, 
     expect(page.get_by_text("Action completed for 1 item.")).to_be_visible()
     inspector.check("inbound-event-retried")
 
-    monkeypatch.setattr(handlers, "_entries", [])
     webhook_handler("stripe")(lambda webhook: None)
     process_due()
     page.reload()

@@ -1,6 +1,5 @@
 """The pages from which a customer writes a receiver, and those of a disabled endpoint."""
 
-from tests.portal.editing import configure
 from tests.support.net.receiver import Reply
 from tests.support.pages.admin import list_url, page_url
 from webhooks_app import endpoints
@@ -54,8 +53,8 @@ def test_disabled_endpoint(scene, inspector, operator, live_server):
         inspector.check(f"disabled-admin-{name}")
 
 
-def test_unsigned_destination(scene, inspector, live_server, settings):
-    configure(settings, DESTINATIONS=["kinesis"], STATIC_HOSTS={"*.amazonaws.com": ["127.0.0.1"]})
+def test_unsigned_destination(scene, inspector, live_server, configure):
+    configure(DESTINATIONS=["kinesis"], STATIC_HOSTS={"*.amazonaws.com": ["127.0.0.1"]})
     scene.work()
     customer = Customer(inspector.page, live_server.url)
     page = customer.page

@@ -19,7 +19,6 @@ from tests.week.receiver import Request
 from webhooks_app import connect_model, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
-from webhooks_app.connect import bindings
 from webhooks_app.destinations import https
 from webhooks_app.models import OutboxEntry
 from webhooks_app.notifications.thread import send_notifications
@@ -128,7 +127,6 @@ class Installation:
 
     def __exit__(self, *_):
         self.pool.stop()
-        bindings.registry.clear()
         for instance in gc.get_objects():
             if type(instance) is ExpiringCache:  # Its entries would expire at a simulated time.
                 instance.clear()

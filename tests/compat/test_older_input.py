@@ -24,13 +24,9 @@ URL = "https://hooks.customer.com/in"
 
 
 @pytest.fixture(autouse=True)
-def configure(settings):
-    def change(**values):
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
+def _settings(configure):
     hosts = {"hooks.customer.com": ["127.0.0.1"]}
-    change(POLICY_BOUNDS={}, QUEUE="poll", ALLOW_NETWORKS=["127.0.0.0/8"], STATIC_HOSTS=hosts)
-    return change
+    configure(POLICY_BOUNDS={}, QUEUE="poll", ALLOW_NETWORKS=["127.0.0.0/8"], STATIC_HOSTS=hosts)
 
 
 @pytest.fixture

@@ -23,12 +23,8 @@ QUEUE_URL = "memory://localhost/orders"
 
 
 @pytest.fixture(autouse=True)
-def configure(settings):
-    def change(**values):
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-    change(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory", f"{__name__}.Picky"])
-    return change
+def _settings(configure):
+    configure(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory", f"{__name__}.Picky"])
 
 
 def deliver(event_type, data):

@@ -69,13 +69,9 @@ def consumer(certificate: Any) -> Iterator[Consumer]:
 
 
 @pytest.fixture(autouse=True)
-def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator[Callable[..., None]]:
+def product(configure: Any, authority: Authority, consumer: Consumer) -> Iterator[Callable[..., None]]:
     """Run the pipeline inline in the test's thread. Call the result to override more settings."""
-
-    def change(**values: Any) -> None:
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-    change(
+    configure(
         QUEUE="inline",
         ALLOW_NETWORKS=["127.0.0.0/8"],
         STATIC_HOSTS={"*.customer.com": ["127.0.0.1"]},
@@ -84,7 +80,7 @@ def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator
         # Test the policies in isolation, because most of these receivers fail repeatedly from the start.
         UNPROVEN_RATE_LIMIT=None,
     )
-    yield change
+    yield configure
     https.transport().close()
 
 

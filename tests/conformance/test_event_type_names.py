@@ -6,7 +6,7 @@ import pytest
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
 from tests.support.actions.builders import make_endpoint
-from webhooks_app import event_type, event_types
+from webhooks_app import event_type
 
 
 @pytest.mark.parametrize("format", ["cloudevents", "cloudevents-binary"])
@@ -19,9 +19,8 @@ from webhooks_app import event_type, event_types
         ("https://example.com/./paid", "*"),
     ],
 )
-def test_type_and_schema_url_arrive(product, db, client, consumer, emit, monkeypatch, format, name, pattern):
+def test_type_and_schema_url_arrive(product, db, client, consumer, emit, format, name, pattern):
     product(SITE_URL="https://www.example.com")
-    monkeypatch.setattr(event_types, "_types", {})
     event_type(name, schema={"title": name})
     make_endpoint(url=consumer.url, format=format, events=[pattern])
     emit(type=name)

@@ -268,7 +268,6 @@ def test_recovery_waits_for_the_retention_period(endpoint, clock):
 def test_report_logs_a_failure_once_and_keeps_its_transaction(endpoint, monkeypatch, caplog, method, report):
     emit("order.paid", {}, tenant="acme", subject="order 1001")
     monkeypatch.setattr(Tenancy, "failing", method)
-    tenancy._error_log.clear()
     with transaction.atomic():
         for _ in range(3):
             report(endpoint)

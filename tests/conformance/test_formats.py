@@ -204,7 +204,6 @@ def test_new_type_version_does_not_change_existing_events(
     product: Any, db: None, consumer: Consumer, emit: Emit, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     product(SITE_URL="https://www.example.com")
-    monkeypatch.setattr(event_types, "_types", {})
     schema = {"type": "object", "required": ["email"], "properties": {"email": {"type": "string"}}}
     event_types.event_type("order.paid", schema=schema, personal=["email"])
     make_endpoint(url=consumer.url, format="cloudevents")

@@ -136,9 +136,8 @@ def test_a2a_client_is_notified(shop, agent, consumer, django_capture_on_commit_
     assert json.loads(request.body) == {"statusUpdate": update}
 
 
-def test_mcp_client_lists_event_types(shop, agent, product, monkeypatch):
+def test_mcp_client_lists_event_types(shop, agent, product):
     product(MCP_EVENTS=True)
-    monkeypatch.setattr(event_types, "_types", {})
     event_types.event_type("order.paid")
     result = call_view(shop["mcp_rpc"], agent, "events/list", {})
     assert [event["name"] for event in result["events"]] == ["order.paid"]
@@ -147,7 +146,6 @@ def test_mcp_client_lists_event_types(shop, agent, product, monkeypatch):
 def test_provider_handler_marks_the_order_as_paid(shop, monkeypatch):
     orders = Mock()
     monkeypatch.setitem(sys.modules, "shop.models", SimpleNamespace(Order=SimpleNamespace(objects=orders)))
-    monkeypatch.setattr("webhooks_app.inbound.handlers._entries", [])
     shop["__package__"] = "shop"
     exec("\n".join(read_examples("receive-from-providers.md", "paid(")), shop)
     orders.filter.assert_called_once_with(invoice="in_1")

@@ -261,7 +261,8 @@ def test_receivers_are_recognized_inside_the_wrappers_of_sentry(tables, listen, 
     """Otherwise, a save would not notice what a later receiver writes."""
     monkeypatch.setattr(Signal, "_live_receivers", Signal._live_receivers)
     integrations = {DjangoIntegration: DjangoIntegration()}
-    monkeypatch.setattr(sentry_sdk, "get_client", lambda: SimpleNamespace(get_integration=integrations.get))
+    client = SimpleNamespace(get_integration=integrations.get, is_active=lambda: False)
+    monkeypatch.setattr(sentry_sdk, "get_client", lambda: client)
     patch_signals()
     connect(lambda order: order.name)
     listen(post_save, Order, lambda **_: Order.objects.update(name="numbered"), last=True)

@@ -16,16 +16,12 @@ PAGE = Path(webhooks_app.__file__).parent.parent / "README.md"
 
 
 @pytest.fixture
-def app(settings: Any):
+def app(settings: Any, configure: Any):
     """Change settings of the app."""
-
-    def change(**values: Any) -> None:
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
     settings.DEBUG = False
     settings.ALLOWED_HOSTS = []
-    change(ALLOW_NETWORKS=["127.0.0.0/8"], STATIC_HOSTS={"*.bench": ["127.0.0.1"]})
-    return change
+    configure(ALLOW_NETWORKS=["127.0.0.0/8"], STATIC_HOSTS={"*.bench": ["127.0.0.1"]})
+    return configure
 
 
 RELAXED = {"REQUIRE_HTTPS": False, "EXTRA_PORTS": [8443]}

@@ -15,7 +15,7 @@ from tests.e2e.listening import DefaultRunCommand
 from tests.e2e.processes import Worker
 from tests.support.ops.scraping import scrape
 from tests.support.providers.signing import SECRET, headers_of
-from webhooks_app.inbound import handlers, webhook_handler
+from webhooks_app.inbound import webhook_handler
 from webhooks_app.inbound.actions import process_again
 from webhooks_app.models import InboundEvent
 from webhooks_app.ops.alerts.sending import send_alerts
@@ -78,11 +78,10 @@ class Project:
 @pytest.mark.long
 @pytest.mark.parametrize(("worker_class", "queue"), [(Worker, "celery"), (DefaultRunCommand, "notify")])
 def test_every_event_is_handled_or_reported(
-    make_stage, own_postgres, redis_url, settings, monkeypatch, worker_class, queue
+    make_stage, own_postgres, redis_url, settings, worker_class, queue
 ):
     options = {"QUEUE": queue, "INBOUND_SECRETS": {"github": SECRET}}
     stage = make_stage(redis_broker(redis_url), postgres=own_postgres.url, **options)
-    monkeypatch.setattr(handlers, "_entries", [])
     webhook_handler("github", *WORKING, *BROKEN)(pytest.fail)
     project = Project(stage, worker_class)
     events = InboundEvent.objects.all()

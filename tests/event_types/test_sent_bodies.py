@@ -11,7 +11,7 @@ from django.urls import reverse
 from tests.support.api import rows
 from tests.support.api.client import ROOT
 from tests.support.pages.portal_fixtures import _resolver, visitor
-from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wakes
+from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
 from tests.support.schema_grid.traffic import bodies
 from tests.support.schema_grid.validation import (
     compile_schema,
@@ -24,7 +24,7 @@ from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.agents import mcp
 
-__all__ = ["_resolver", "bodies", "clock", "configure", "receiver", "visitor", "wait", "wakes"]
+__all__ = ["_resolver", "bodies", "clock", "receiver", "visitor", "wait", "wakes"]
 
 HASH = re.compile(r"[0-9a-f]{16}\.[\w-]{43}")
 

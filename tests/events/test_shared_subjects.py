@@ -21,12 +21,8 @@ NAMED = {"subject": "order/7"}
 
 
 @pytest.fixture(autouse=True)
-def configure(settings):
-    def change(**values):
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-    change(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory"])
-    return change
+def _settings(configure):
+    configure(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory"])
 
 
 def subscribe(name="events", **options):

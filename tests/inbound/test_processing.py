@@ -22,7 +22,6 @@ from webhooks_app.db.transactions import db_now
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.inbound import InboundWebhook, Proof, handlers, processing, triage, webhook_handler
 from webhooks_app.models import InboundEvent
-from webhooks_app.pipeline import publisher
 from webhooks_app.worker import inbound, jobs, standalone
 from webhooks_app.worker.inbound import MAX_HANDLER_THREADS, InboundThreads
 
@@ -393,7 +392,6 @@ def test_standalone_worker_runs_handlers() -> None:
         wait_for(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
         stop.set()
         thread.join(TIMEOUT_SECONDS)
-    publisher.reset()
     assert (seen, ended) == (["evt_1"], [True])
 
 

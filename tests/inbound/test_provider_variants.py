@@ -11,7 +11,6 @@ from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 import pytest
-from django.core.cache import cache
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.test import Client
 from slack_sdk.signature import SignatureVerifier
@@ -87,7 +86,6 @@ def test_concurrent_requests_share_certificate_downloads(monkeypatch: pytest.Mon
         barrier.wait()
         return is_accepted(REQUESTS[name])
 
-    cache.clear()
     certificates._keys.clear()
     monkeypatch.setattr(certificates, "fetch_certificate", fetch)
     with ThreadPoolExecutor(8) as pool:
@@ -104,7 +102,6 @@ def test_wait_for_the_download_of_another_request_ends(monkeypatch: pytest.Monke
         may_finish.wait(TIMEOUT_SECONDS)
         return CERTIFICATE.encode()
 
-    cache.clear()
     certificates._keys.clear()
     monkeypatch.setattr(certificates, "fetch_certificate", fetch)
     monkeypatch.setattr(certificates, "MAX_WAIT_SECONDS", 0.01)

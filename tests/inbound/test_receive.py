@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from django.conf import settings
-from django.core.cache import cache
 from django.db import connection
 from django.http import HttpResponse
 from django.test import Client, override_settings
@@ -155,7 +154,6 @@ def test_unavailable_certificate_returns_a_retryable_status(
 ) -> None:
     """Amazon does not retry after a 4xx response."""
     certificates._keys.clear()
-    cache.clear()
     sns = REQUESTS["sns, version 2"]
     # SSRF protection also applies to certificate downloads.
     settings = {"TESTING": True, "STATIC_HOSTS": {"sns.eu-west-1.amazonaws.com": ["127.0.0.1"]}}

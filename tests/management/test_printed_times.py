@@ -9,14 +9,14 @@ from django.db import transaction
 from django.utils import timezone
 
 from tests.support.commands import run
-from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wakes
+from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
 from tests.support.pipeline.receiver import OK, TIMEOUT, reply
 from webhooks_app import emit, endpoints
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.worker.sweep import run_sweep
 
-__all__ = ["clock", "configure", "receiver", "wait", "wakes"]
+__all__ = ["clock", "receiver", "wait", "wakes"]
 
 pytestmark = pytest.mark.django_db
 

@@ -11,7 +11,7 @@ from django.db import OperationalError, connections
 
 from tests.support.pipeline.driving import committed_in_both
 from tests.support.pipeline.factories import EndpointFactory, emit_for
-from tests.support.pipeline.fixtures import clock, configure, receiver
+from tests.support.pipeline.fixtures import clock, receiver
 from tests.support.pipeline.receiver import reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import operator
@@ -21,7 +21,7 @@ from webhooks_app.models import Delivery, Event
 from webhooks_app.notifications import thread as notifications
 from webhooks_app.worker import loop, standalone
 
-__all__ = ["clock", "configure", "receiver"]
+__all__ = ["clock", "receiver"]
 
 pytestmark = committed_in_both
 

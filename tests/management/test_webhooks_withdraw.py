@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
 from tests.support.commands import confirm, run
-from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wakes
+from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
 from webhooks_app import broadcast, emit, endpoints, withdraw_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs import broadcast as broadcast_job
@@ -17,7 +17,7 @@ from webhooks_app.actions.jobs.runner import run_batch, run_until_finished
 from webhooks_app.actions.jobs.withdraw import Selection, start_withdrawal
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
 
-__all__ = ["clock", "configure", "receiver", "wait", "wakes"]
+__all__ = ["clock", "receiver", "wait", "wakes"]
 
 pytestmark = pytest.mark.django_db
 

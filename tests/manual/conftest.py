@@ -19,7 +19,7 @@ __all__ = ["clock", "receiver", "wait", "wakes"]
 
 @pytest.fixture(autouse=True)
 def _reset_project(settings):
-    """Resolve the examples' host locally, and forget what they register."""
+    """Resolve the examples' host locally, and forget their TENANCY class."""
     network = {"STATIC_HOSTS": {"hooks.example.com": ["127.0.0.1"]}, "ALLOW_NETWORKS": ["127.0.0.0/8"]}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **network}
     yield

@@ -17,12 +17,12 @@ from django.test import override_settings
 from scripts.services import MariaDB, MySQL, Server
 from tests import settings as test_settings
 from tests.support.connect.models import registry
-from tests.support.pipeline.fixtures import clock, configure, receiver, until, wakes, worker
+from tests.support.pipeline.fixtures import clock, receiver, until, wakes, worker
 from tests.support.plugins.servers import private
 
 from .shop import SHOP, execute
 
-__all__ = ["clock", "configure", "receiver", "until", "wakes", "worker"]
+__all__ = ["clock", "receiver", "until", "wakes", "worker"]
 
 if find_spec("MySQLdb") is None:  # mysqlclient needs a compiler, so it is tested only if it is installed.
     pymysql.install_as_MySQLdb()

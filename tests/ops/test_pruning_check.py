@@ -36,10 +36,6 @@ def now():
     return transactions.db_now("default")
 
 
-def configure(settings, **values):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-
 @pytest.mark.parametrize(
     ("age", "expected"),
     [
@@ -66,9 +62,9 @@ def test_longer_retention_of_a_tenant_is_respected():
 
 
 @pytest.mark.parametrize("values", [{"QUEUE": "inline"}, {"PRUNE_EXPECTED_HOURS": 0}])
-def test_projects_without_pruning_are_not_checked(settings, values):
+def test_projects_without_pruning_are_not_checked(configure, values):
     make_event(age=400 * DAY)
-    configure(settings, **values)
+    configure(**values)
     assert level() is None
 
 
@@ -119,9 +115,9 @@ def test_cron_needs_no_setting(clock):
     assert levels == ["ok", "warning", "failed"]
 
 
-def test_setting_replaces_the_detected_schedule(clock, settings):
+def test_setting_replaces_the_detected_schedule(clock, configure):
     tasks.prune()
-    configure(settings, PRUNE_EXPECTED_HOURS=720)
+    configure(PRUNE_EXPECTED_HOURS=720)
     clock.advance(days=30)
     assert level() == "ok"
     clock.advance(minutes=16)

@@ -35,7 +35,7 @@ from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.states import FINAL_STATES
 from webhooks_app.ids import new_id
-from webhooks_app.inbound import handlers, webhook_handler
+from webhooks_app.inbound import webhook_handler
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry, TopicSubscription
 from webhooks_app.pipeline.record import write
 from webhooks_app.topics.base import Record
@@ -237,7 +237,6 @@ def test_every_accepted_event_is_accounted_for(
         INBOUND_SECRETS={f"github/{tenant}": PROVIDER_SECRET for tenant in TENANTS},
     )
     monkeypatch.setattr(write, "random", Random(seed).random)
-    monkeypatch.setattr(handlers, "_entries", [])
 
     @webhook_handler("github")
     def forward(webhook: Any) -> None:

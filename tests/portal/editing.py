@@ -54,15 +54,11 @@ def editor(request: Any, portal: Editor, admin_client: Client) -> Editor:
 
 
 @pytest.fixture
-def receiver(settings: Any) -> Iterator[Receiver]:
+def receiver(configure: Any) -> Iterator[Receiver]:
     with Receiver() as server:
         hosts = {"*.e2e": ["127.0.0.1"]}
-        configure(settings, REQUIRE_HTTPS=False, EXTRA_PORTS=[server.port], STATIC_HOSTS=hosts)
+        configure(REQUIRE_HTTPS=False, EXTRA_PORTS=[server.port], STATIC_HOSTS=hosts)
         yield server
-
-
-def configure(settings: Any, **values: Any) -> None:
-    settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
 
 
 def create(**options: Any) -> Endpoint:

@@ -10,12 +10,9 @@ from standardwebhooks import Webhook, WebhookVerificationError
 
 from tests.support.api import rows
 from tests.support.net.receiver import Receiver, Reply
-from tests.support.pipeline.fixtures import configure
 from webhooks_app import emit
 from webhooks_app.models import Delivery
 from webhooks_app.worker import inline
-
-__all__ = ["configure"]
 
 SECRET = "whsec_" + base64.b64encode(bytes(range(100, 132))).decode()
 HINT = SECRET[-5:-1]

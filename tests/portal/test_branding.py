@@ -7,7 +7,7 @@ from tests.portal.layouts import TEMPLATES, override_templates, use_site_layout,
 from tests.support.api import rows
 from webhooks_app import Actor, __version__, conf, create_portal_link
 
-from .editing import configure, portal, receiver, sent_headers
+from .editing import portal, receiver, sent_headers
 from .links import enter, link, service
 
 __all__ = ["portal", "receiver", "service"]
@@ -62,9 +62,9 @@ def test_overrides_that_0_3_0_documents_still_work(portal, settings, tmp_path, t
     assert [text for text in ("Mine", "acme", "Saved.", "<h1>Security") if text not in page] == []
 
 
-def test_product_name_and_back_link(portal, settings):
+def test_product_name_and_back_link(portal, configure):
     assert "Back to" not in portal.client.get("/portal/").text
-    configure(settings, PRODUCT_NAME="A&B <Pay>", PORTAL_BACK_URL="/account/?a&b")
+    configure(PRODUCT_NAME="A&B <Pay>", PORTAL_BACK_URL="/account/?a&b")
     page = portal.client.get("/portal/").text
     assert "· A&amp;B &lt;Pay&gt;</title>" in page
     assert '<a href="/account/?a&amp;b">Back to A&amp;B &lt;Pay&gt;</a>' in page
@@ -82,8 +82,8 @@ def test_product_name_and_back_link(portal, settings):
         ("متجر", "Webhooks/1.0"),
     ],
 )
-def test_product_name_is_the_user_agent(portal, receiver, settings, name, user_agent):
-    configure(settings, PRODUCT_NAME=name)
+def test_product_name_is_the_user_agent(portal, receiver, configure, name, user_agent):
+    configure(PRODUCT_NAME=name)
     portal.add(url=receiver.url("acme"))
     assert sent_headers(receiver)["user-agent"] == user_agent
 
@@ -92,7 +92,7 @@ def resolve_named_actor(request):
     return Actor("user", "1", "tenant", "1234", permissions={"webhooks:read"}, account_name="<Birch> & Co")
 
 
-def test_account_name_replaces_the_id(service, settings):
+def test_account_name_replaces_the_id(service, configure):
     for url in (
         link(service, account_name="<Birch> & Co"),
         create_portal_link(partner="1234", account_name=" <Birch> & Co\n").url,
@@ -103,24 +103,24 @@ def test_account_name_replaces_the_id(service, settings):
     assert (
         "Account: a\\u0000\\ud800<" in enter(create_portal_link("a", account_name="a\x00\ud800").url)[1].text
     )
-    configure(settings, ACTOR_RESOLVER=f"{__name__}.resolve_named_actor")
+    configure(ACTOR_RESOLVER=f"{__name__}.resolve_named_actor")
     assert "Account: &lt;Birch&gt; &amp; Co<" in Client().get("/portal/").text
 
 
-def test_additions_to_the_policy_keep_the_portals_sources(portal, settings):
+def test_additions_to_the_policy_keep_the_portals_sources(portal, configure):
     default = "base-uri 'none'; form-action 'self'; frame-ancestors 'self'"
     policy = portal.client.get("/portal/")["Content-Security-Policy"]
     assert policy == f"default-src 'self'; img-src 'self' data:; {default}"
     extra = {"default-src": ["a.test"], "script-src": ["'unsafe-inline'"], "script-src-elem": ["b.test"]}
-    configure(settings, PORTAL_CSP=extra)
+    configure(PORTAL_CSP=extra)
     assert portal.client.get("/portal/")["Content-Security-Policy"] == (
         f"default-src 'self' a.test; img-src 'self' a.test data:; {default}; "
         "script-src 'self' a.test 'unsafe-inline'; script-src-elem 'self' a.test 'unsafe-inline' b.test"
     )
 
 
-def test_policy_can_be_left_to_the_project(portal, settings):
-    configure(settings, PORTAL_CSP=None)
+def test_policy_can_be_left_to_the_project(portal, configure):
+    configure(PORTAL_CSP=None)
     response = portal.client.get("/portal/")
     assert response["Content-Security-Policy"] == "default-src 'self'"  # The test project's middleware.
     assert response["X-Frame-Options"] == "SAMEORIGIN"
@@ -141,8 +141,8 @@ def test_policy_can_be_left_to_the_project(portal, settings):
         ("PORTAL_FORMATS", [], "at least one"),
     ],
 )
-def test_invalid_settings_are_explained(settings, name, value, message):
-    configure(settings, **{name: value})
+def test_invalid_settings_are_explained(configure, name, value, message):
+    configure(**{name: value})
     [problem] = conf.load()[1]
     assert problem.key == name
     assert message in problem.message

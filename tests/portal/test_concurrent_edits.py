@@ -11,7 +11,7 @@ from webhooks_app.destinations.encryption import decrypt_header
 from webhooks_app.models import Endpoint
 from webhooks_app.pages.endpoint_form.merging import MergingForm
 
-from .editing import OTHER_URL, URL, configure, create, editor, portal, summary_links
+from .editing import OTHER_URL, URL, create, editor, portal, summary_links
 from .layouts import override_templates
 
 __all__ = ["editor", "portal"]
@@ -22,9 +22,9 @@ OAUTH = {"token_url": "https://login.hooks.test/token", "client_id": "shop", "cl
 
 
 @pytest.fixture(autouse=True)
-def _offer_everything(portal, settings):
+def _offer_everything(portal, configure):
     hosts = dict.fromkeys(("*.hooks.test", "hooks.slack.com"), ("127.0.0.1",))
-    configure(settings, PORTAL_OPTIONS=PORTAL_OPTIONS, STATIC_HOSTS=hosts, DESTINATIONS=["redis"])
+    configure(PORTAL_OPTIONS=PORTAL_OPTIONS, STATIC_HOSTS=hosts, DESTINATIONS=["redis"])
 
 
 def open_form(editor):
@@ -197,8 +197,8 @@ def test_section_that_appears_later_is_not_blank(editor):
     assert read_headers(saved) == {"Authorization": "Bearer hush"}
 
 
-def test_options_that_the_user_cannot_see_are_kept(portal, settings):
-    configure(settings, PORTAL_OPTIONS=["bearer", "policy"])
+def test_options_that_the_user_cannot_see_are_kept(portal, configure):
+    configure(PORTAL_OPTIONS=["bearer", "policy"])
     endpoint = create()
     page = open_form(portal)
     endpoints.update(
@@ -307,8 +307,8 @@ def test_secret_is_not_saved_for_a_host_that_the_user_has_not_seen(editor, secre
     assert editor.save(conflict, **secret).headers
 
 
-def test_secret_in_a_section_that_has_disappeared_is_not_dropped_silently(portal, settings):
-    configure(settings, PORTAL_OPTIONS=["bearer"])
+def test_secret_in_a_section_that_has_disappeared_is_not_dropped_silently(portal, configure):
+    configure(PORTAL_OPTIONS=["bearer"])
     endpoint = create()
     page = open_form(portal)
     endpoints.update(endpoint, authentication={"oauth": OAUTH})

@@ -8,13 +8,13 @@ from html import unescape
 
 import pytest
 
-from tests.portal.signatures import SECRET, configure, create, deliver, read, receiver, run_test, verify_with
+from tests.portal.signatures import SECRET, create, deliver, read, receiver, run_test, verify_with
 from tests.support.pipeline.fixtures import clock, wait
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import event_types
 from webhooks_app.extensions import BodyFormat, Content
 
-__all__ = ["clock", "configure", "receiver", "wait"]
+__all__ = ["clock", "receiver", "wait"]
 
 TEXT = 'Zoë\'s <b>"€"</b> \u202e 🎉\r\n'
 

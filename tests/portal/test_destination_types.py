@@ -15,7 +15,7 @@ from webhooks_app.destinations.kinds import KINDS
 from webhooks_app.models import Endpoint
 from webhooks_app.portal.destination_types import get_destination_types
 
-from .editing import URL, Editor, configure, editor, portal, summary_links
+from .editing import URL, Editor, editor, portal, summary_links
 from .layouts import override_templates
 
 __all__ = ["editor", "portal"]
@@ -38,10 +38,9 @@ class OwnQueue(SQS):
 
 
 @pytest.fixture(autouse=True)
-def _enable_types(portal, settings):
+def _enable_types(portal, configure):
     hosts = ("*.amazonaws.com", "*.googleapis.com", "*.example.com", "*.hooks.test", "*.slack.com", "minio")
     configure(
-        settings,
         DESTINATIONS=[*KINDS, f"{__name__}.Lines"],
         STATIC_HOSTS=dict.fromkeys(hosts, ("127.0.0.1",)),
         AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender",
@@ -204,8 +203,8 @@ def test_own_type_needs_no_new_attributes(portal):
     assert Endpoint.objects.get().kind == "lines"
 
 
-def test_own_aws_type_needs_no_access_key(portal, settings):
-    configure(settings, DESTINATIONS=[f"{__name__}.OwnQueue"])
+def test_own_aws_type_needs_no_access_key(portal, configure):
+    configure(DESTINATIONS=[f"{__name__}.OwnQueue"])
     add(portal, "sqs", url=f"sqs://{QUEUE}")
     assert Endpoint.objects.get().kind == "sqs"
 
@@ -215,13 +214,13 @@ def test_own_template_keeps_the_login_fields(portal, settings, tmp_path):
     assert fields_of(portal.client.get(ADD).text).keys() >= LOGIN.keys()
 
 
-def test_rare_options_are_shown_without_other_options(portal, settings):
-    configure(settings, PORTAL_OPTIONS=["certificates"])
+def test_rare_options_are_shown_without_other_options(portal, configure):
+    configure(PORTAL_OPTIONS=["certificates"])
     assert "client_certificate" in fields_of(portal.client.get(ADD).text)
 
 
-def test_project_without_destinations_has_no_choice(portal, settings):
-    configure(settings, DESTINATIONS=[])
+def test_project_without_destinations_has_no_choice(portal, configure):
+    configure(DESTINATIONS=[])
     page = portal.client.get(ADD, {"kind": "sqs"})
     assert "Destination type" not in page.text
     assert "kind" not in fields_of(page.text)
@@ -315,7 +314,7 @@ def test_url_error_has_advice_for_a_broker(portal, kind, url, ending):
         ("url", "https://shop:hu/sh@example.com/in", "https://example.com/in"),
     ],
 )
-def test_switching_removes_credentials_only_from_urls(portal, settings, name, text, kept):
-    configure(settings, PORTAL_OPTIONS=["filters"])
+def test_switching_removes_credentials_only_from_urls(portal, configure, name, text, kept):
+    configure(PORTAL_OPTIONS=["filters"])
     page = submit(portal, portal.client.get(ADD), switch_to="kafka", **{name: text})
     assert fields_of(page.text)[name] == (kept or text)

@@ -9,7 +9,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.portal.editing import OTHER_URL, URL, configure, create
+from tests.portal.editing import OTHER_URL, URL, create
 from tests.portal.layouts import override_templates
 from tests.support.pages.admin import fields_of
 from tests.support.pipeline.factories import PartnerFactory, TenantFactory
@@ -29,12 +29,12 @@ SLACK_URL = "https://hooks.slack.com/services/T1/B1/hush"
 
 
 @pytest.fixture(autouse=True)
-def _catalog(settings):
+def _catalog(configure):
     event_type("order.paid", personal=["email"])
     event_type("order.sent")
     event_type("user.joined")
     hosts = {host: ["127.0.0.1"] for host in ("*.hooks.test", "*.logic.azure.com", "hooks.slack.com")}
-    configure(settings, PORTAL_OPTIONS=PORTAL_OPTIONS, STATIC_HOSTS=hosts, PULL_ENDPOINTS=True)
+    configure(PORTAL_OPTIONS=PORTAL_OPTIONS, STATIC_HOSTS=hosts, PULL_ENDPOINTS=True)
 
 
 def open_form(client, original):
@@ -108,8 +108,8 @@ def emit_variety():
 @pytest.mark.parametrize("user", ["jo@acme", "pat@partner:north"])
 @pytest.mark.parametrize("has_options", [True, False])
 @pytest.mark.parametrize("name", RESTRICTIONS)
-def test_copy_receives_what_its_original_receives(visitor, settings, receiver, name, has_options, user):
-    configure(settings, PORTAL_OPTIONS=PORTAL_OPTIONS if has_options else [], UNPROVEN_RATE_LIMIT=None)
+def test_copy_receives_what_its_original_receives(visitor, configure, receiver, name, has_options, user):
+    configure(PORTAL_OPTIONS=PORTAL_OPTIONS if has_options else [], UNPROVEN_RATE_LIMIT=None)
     PartnerFactory(id="north")
     for tenant in ("acme", "sibling"):
         TenantFactory(id=tenant, partner_id="north")
@@ -162,9 +162,9 @@ def test_expiry_is_copied_and_an_expired_endpoint_is_not(visitor):
     assert "The endpoint has expired" in client.get(ADD, {"copy_of": original.public_id}).text
 
 
-def test_forbidden_types_and_choices_are_left_out(visitor, settings):
+def test_forbidden_types_and_choices_are_left_out(visitor, configure):
     event_type("order.audited", permission="audit:read")
-    configure(settings, PORTAL_FORMATS=["envelope"], PORTAL_POLICIES=["quick"], PORTAL_SCHEMES=["v1"])
+    configure(PORTAL_FORMATS=["envelope"], PORTAL_POLICIES=["quick"], PORTAL_SCHEMES=["v1"])
     original = create(events=["order.*", "user.*"], format="raw", policy="strict", signing=["v1a"])
     client = visitor("jo@acme")
     copy = save(client, open_form(client, original))
@@ -172,9 +172,9 @@ def test_forbidden_types_and_choices_are_left_out(visitor, settings):
     assert (copy.format, copy.policy) == ("envelope", "standard")
 
 
-def test_pin_that_cannot_be_copied_is_reported(visitor, settings):
+def test_pin_that_cannot_be_copied_is_reported(visitor, configure):
     original = create(api_version="latest")
-    configure(settings, API_VERSION="2099-01-01")
+    configure(API_VERSION="2099-01-01")
     assert "pinned payload versions cannot be copied" in open_form(visitor("jo@acme"), original).text
 
 
@@ -195,8 +195,8 @@ def test_chat_format_and_rate_follow_the_new_url(visitor, original_url, original
 
 
 @pytest.mark.parametrize("options", [PORTAL_OPTIONS, ["format"]])
-def test_rate_is_copied_unless_the_copy_gets_a_default(visitor, settings, options):
-    configure(settings, PORTAL_OPTIONS=options)
+def test_rate_is_copied_unless_the_copy_gets_a_default(visitor, configure, options):
+    configure(PORTAL_OPTIONS=options)
     rate = {"per_second": 1, "burst": 4}
     values = {"tenant": "acme", "format": "raw", "rate_limit": rate, "description": "x" * 500}
     client = visitor("jo@acme")
@@ -204,8 +204,8 @@ def test_rate_is_copied_unless_the_copy_gets_a_default(visitor, settings, option
     assert save(client, page, url=f"{SLACK_URL}2").rate_limit == rate
 
 
-def test_copy_has_the_originals_destination_type(visitor, settings):
-    configure(settings, DESTINATIONS=["redis"])
+def test_copy_has_the_originals_destination_type(visitor, configure):
+    configure(DESTINATIONS=["redis"])
     client = visitor("jo@acme")
     pulled = endpoints.create_pull(["order.paid"], tenant="acme", identity_ids=["7"]).endpoint
     copy = save(client, open_form(client, pulled))
@@ -224,7 +224,7 @@ def test_copy_has_the_originals_destination_type(visitor, settings):
     assert (copy.kind, copy.identity_ids) == ("https", ["7"])
 
 
-def test_permissions_and_limits_apply(visitor, settings):
+def test_permissions_and_limits_apply(visitor, configure):
     original = create()
     query = {"copy_of": original.public_id}
     assert "Duplicate" not in visitor("jo@acme!").get(f"/portal/{original.public_id}/").text
@@ -235,7 +235,7 @@ def test_permissions_and_limits_apply(visitor, settings):
     for text in ("", "\x00", "whk_" + "x" * 500):
         assert client.get(ADD, {"copy_of": text}).status_code == 404
     submitted = fields_of(open_form(client, original).text, url=OTHER_URL)
-    configure(settings, MAX_ENDPOINTS=1)
+    configure(MAX_ENDPOINTS=1)
     assert "maximum number of endpoints" in client.post(ADD, submitted).text
     endpoints.delete(original)
     assert client.post(ADD, submitted).status_code == 404
@@ -291,14 +291,14 @@ def list_lost_options(page):
         ({"batch": {"max_events": 5}, "signing": ["sha256"]}, [], ["Batches", "Signature schemes"]),
     ],
 )
-def test_page_names_the_options_that_are_not_copied(visitor, settings, options, lost, lost_if_not_offered):
+def test_page_names_the_options_that_are_not_copied(visitor, configure, options, lost, lost_if_not_offered):
     client = visitor("jo@acme")
     original = create(**options)
     page = open_form(client, original)
     assert list_lost_options(page) == lost
     copy = save(client, page)
     assert (copy.ordering, copy.max_in_flight, copy.receipts) == ("none", 100, False)
-    configure(settings, PORTAL_OPTIONS=[])
+    configure(PORTAL_OPTIONS=[])
     assert list_lost_options(open_form(client, original)) == lost + lost_if_not_offered
 
 

@@ -21,7 +21,6 @@ from .editing import (
     OTHER_URL,
     URL,
     Editor,
-    configure,
     create,
     editor,
     portal,
@@ -184,10 +183,10 @@ def test_delivery_options(editor: Editor) -> None:
     assert (endpoint.rate_limit, endpoint.policy_overrides) == (None, {"waits": []})
 
 
-def test_payload_version_is_pinned_and_released(editor: Editor, settings: Any) -> None:
-    configure(settings, API_VERSION="2026-01-01")
+def test_payload_version_is_pinned_and_released(editor: Editor, configure: Any) -> None:
+    configure(API_VERSION="2026-01-01")
     editor.add(api_version="latest")
-    configure(settings, API_VERSION="2026-06-01")
+    configure(API_VERSION="2026-06-01")
     assert editor.save(format="raw").api_version == "2026-01-01"
     assert editor.save(api_version="").api_version is None
 
@@ -328,8 +327,8 @@ def test_new_host_asks_for_the_secret_again(editor: Editor, options: dict[str, A
     assert editor.save(response, **{field: "new"}).url == OTHER_URL
 
 
-def test_new_host_can_discard_secrets_that_have_no_field(portal: Editor, settings: Any) -> None:
-    configure(settings, PORTAL_OPTIONS=[])
+def test_new_host_can_discard_secrets_that_have_no_field(portal: Editor, configure: Any) -> None:
+    configure(PORTAL_OPTIONS=[])
     team = {"name": "X-Team", "value": "a"}
     before = create(headers=[BEARER, team], authentication={"oauth": OAUTH})
     assert portal.save(url=f"{URL}/v2", discard_credentials="on").headers == before.headers
@@ -345,8 +344,8 @@ def test_pending_deliveries_follow_a_new_url_unless_the_customer_objects(portal:
     assert portal.save(url=OTHER_URL).url == OTHER_URL
 
 
-def test_options_that_are_not_offered_cannot_be_submitted(portal: Editor, settings: Any) -> None:
-    configure(settings, PORTAL_OPTIONS=["bearer"])
+def test_options_that_are_not_offered_cannot_be_submitted(portal: Editor, configure: Any) -> None:
+    configure(PORTAL_OPTIONS=["bearer"])
     values = {
         "header_0_name": "X-A",
         "header_0_value": "b",
@@ -388,8 +387,8 @@ def test_corrected_form_does_not_undo_a_concurrent_edit(editor: Editor) -> None:
 
 
 @pytest.mark.slow
-def test_every_advice_link_expands_its_field(editor: Editor, settings: Any) -> None:
-    configure(settings, DESTINATIONS=["memory"], AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender")
+def test_every_advice_link_expands_its_field(editor: Editor, configure: Any) -> None:
+    configure(DESTINATIONS=["memory"], AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender")
     create()
     names = {link.field for links in FIELD_LINKS.values() for link in links}
     for name in names - {"url", "" if editor.is_admin else "receipts"}:
@@ -399,7 +398,7 @@ def test_every_advice_link_expands_its_field(editor: Editor, settings: Any) -> N
         assert before.rpartition("<details")[2].startswith(" open"), name
 
 
-def test_advice_links_only_to_offered_fields(portal: Editor, settings: Any) -> None:
+def test_advice_links_only_to_offered_fields(portal: Editor, configure: Any) -> None:
     endpoint = create()
     delivery = rows.delivery(endpoint)
     attempt = rows.attempt(delivery, status="failed", error="status_4xx", http_status=401)
@@ -409,7 +408,7 @@ def test_advice_links_only_to_offered_fields(portal: Editor, settings: Any) -> N
             (["oauth"], ["auth_method"]),
             ([], []),
         ):
-            configure(settings, PORTAL_OPTIONS=options)
+            configure(PORTAL_OPTIONS=options)
             banner = unescape(portal.client.get(path).text)
             assert "?field=" not in banner
             page = portal.client.get(re.search('href="([^"]*)">Causes and fixes', banner)[1]).text
@@ -423,10 +422,9 @@ def test_public_header_can_become_secret(editor: Editor) -> None:
 
 
 @pytest.mark.slow
-def test_role_is_shown_with_its_trust_policy(editor: Editor, settings: Any) -> None:
+def test_role_is_shown_with_its_trust_policy(editor: Editor, configure: Any) -> None:
     role, hosts = "arn:aws:iam::222222222222:role/events", {"*.amazonaws.com": ["127.0.0.1"]}
     configure(
-        settings,
         DESTINATIONS=["sqs"],
         STATIC_HOSTS=hosts,
         AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender",
@@ -444,8 +442,8 @@ def resolve_secret(reference: Any) -> str:
     return f"value-of-{reference.name}"
 
 
-def test_secret_references(portal: Editor, receiver: Receiver, settings: Any) -> None:
-    configure(settings, SECRET_RESOLVER=f"{__name__}.resolve_secret")
+def test_secret_references(portal: Editor, receiver: Receiver, configure: Any) -> None:
+    configure(SECRET_RESOLVER=f"{__name__}.resolve_secret")
     portal.add(url=receiver.url("acme"), auth_method="bearer", bearer_token="${vault://token}")
     assert sent_headers(receiver)["authorization"] == "Bearer value-of-token"
     assert fields_of(portal.client.get(portal.url).text)["auth_method"] == "bearer"
@@ -459,9 +457,9 @@ def test_secret_references(portal: Editor, receiver: Receiver, settings: Any) ->
     [("hooks.slack.com", "services", "slack"), ("a.logic.azure.com", "workflows", "teams")],
 )
 def test_chat_url_selects_its_format_and_stays_secret(
-    editor: Editor, settings: Any, host: str, path: str, name: str
+    editor: Editor, configure: Any, host: str, path: str, name: str
 ) -> None:
-    configure(settings, STATIC_HOSTS={host: ["127.0.0.1"]})
+    configure(STATIC_HOSTS={host: ["127.0.0.1"]})
     url = f"https://{host}/{path}/hush"
     rejected = editor.add(url=url, timeout="soon")
     assert summary_links(rejected) == ["url", "timeout"]

@@ -158,3 +158,14 @@ def test_asgi_download_reads_rows_on_demand(visitor: Visitor, failed: list[Deliv
         return start + b"".join([part async for part in parts])
 
     assert async_to_sync(download)().count(b"timeout") == len(failed) - 1
+
+
+def test_admin_exports_a_period_whose_keys_are_out_of_order(admin_client: Client) -> None:
+    """A delivery's time is the start of its transaction, so later keys can have earlier times."""
+    endpoint = rows.endpoint("acme")
+    times = [rows.NOW + timedelta(minutes=minutes) for minutes in (1, -4, -4, -4, -4, 2)]
+    first, *_, last = (
+        rows.delivery(endpoint, pk=10**6 + index * 10**4, created_at=at) for index, at in enumerate(times)
+    )
+    response = admin_client.get(f"{ADMIN}/delivery/export/deliveries.jsonl", {"since": rows.NOW.isoformat()})
+    assert {row["id"] for row in read(response)} == {first.public_id, last.public_id}

@@ -114,9 +114,7 @@ def test_enabled_endpoint_offers_the_events_that_it_missed(visitor, admin_client
 
 
 @pytest.mark.parametrize("code", ["unauthorized_client", "access_denied", "invalid_client_id", "status_400"])
-def test_failed_token_request_shows_its_code_to_those_who_may_read_responses(
-    visitor, admin_client, monkeypatch, code
-):
+def test_failed_token_request_shows_its_code_to_those_who_may_read_responses(visitor, admin_client, code):
     delivery = fail("token_unavailable", None)
     Attempt.objects.update(detail=code)
     path = f"/portal/deliveries/{delivery.public_id}/"
@@ -127,7 +125,6 @@ def test_failed_token_request_shows_its_code_to_those_who_may_read_responses(
     assert code in page
     assert code in admin_client.get(page_url("delivery", delivery.pk)).text
 
-    monkeypatch.setattr(event_types, "_types", {})
     event_types.event_type(delivery.event.type, permission="audit:read")
     Attempt.objects.update(event_type=delivery.event.type)
     assert code not in visitor("jo@acme").get(path).text

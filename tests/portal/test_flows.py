@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from tests.portal.editing import OTHER_URL, configure, create, editor, portal
+from tests.portal.editing import OTHER_URL, create, editor, portal
 from webhooks_app import endpoints
 from webhooks_app.conf.definition import PORTAL_OPTIONS
 from webhooks_app.exceptions import InvalidRequest
@@ -20,15 +20,15 @@ TEAMS_NOTE = "events are sent as Teams cards"
 
 
 @pytest.fixture(autouse=True)
-def _hosts(settings):
+def _hosts(configure):
     names = ("*.hooks.test", "*.azure.com", "*.powerplatform.com", "*.slack.com", "*.office.com")
-    configure(settings, STATIC_HOSTS={name: ["127.0.0.1"] for name in names}, PORTAL_OPTIONS=PORTAL_OPTIONS)
+    configure(STATIC_HOSTS={name: ["127.0.0.1"] for name in names}, PORTAL_OPTIONS=PORTAL_OPTIONS)
 
 
 @pytest.mark.parametrize("options", [PORTAL_OPTIONS, []])
 @pytest.mark.parametrize("name", ["envelope", "cloudevents", "raw"])
-def test_flow_keeps_an_endpoints_format(editor, settings, name, options):
-    configure(settings, PORTAL_OPTIONS=options)
+def test_flow_keeps_an_endpoints_format(editor, configure, name, options):
+    configure(PORTAL_OPTIONS=options)
     create(format=name)
     for url in (FLOW, OTHER_FLOW):
         endpoint = editor.save(url=url)
@@ -57,8 +57,8 @@ def test_nothing_is_said_if_the_format_is_certain(editor, values):
     assert Endpoint.objects.exists()
 
 
-def test_customer_who_cannot_choose_a_format_is_sent_to_support(portal, settings):
-    configure(settings, PORTAL_OPTIONS=[])
+def test_customer_who_cannot_choose_a_format_is_sent_to_support(portal, configure):
+    configure(PORTAL_OPTIONS=[])
     assert "If your flow expects JSON, contact support." in portal.add(url=FLOW).text
 
 

@@ -15,7 +15,7 @@ from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Endpoint
 
-from .editing import configure, editor, portal, summary_links
+from .editing import editor, portal, summary_links
 
 __all__ = ["api", "editor", "mine", "portal", "tenants"]
 
@@ -23,8 +23,8 @@ PATH = "authentication/login/password"
 
 
 @pytest.fixture
-def server(db, settings):
-    configure(settings, DEV_RECEIVERS=True, DESTINATIONS=["pubsub"])
+def server(db, configure):
+    configure(DEV_RECEIVERS=True, DESTINATIONS=["pubsub"])
     with MockPubSub() as mock:
         yield mock
 

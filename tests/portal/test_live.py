@@ -5,7 +5,6 @@ from datetime import timedelta
 
 import pytest
 from django.contrib.sessions.models import Session
-from django.core.cache import cache
 from django.db import connection
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
@@ -85,7 +84,6 @@ def test_refreshes_have_their_own_rate_limit(job, visitor, settings, monkeypatch
     assert [poll(client, url, token) for _ in range(3)] == [UNCHANGED] * 3
     assert [client.get(url, headers=REFRESH).status_code for _ in range(2)] == [200, 429]
     assert [client.get(url).status_code for _ in range(3)] == [200, 200, 429]
-    cache.clear()
 
 
 def test_a_poll_runs_one_query_and_needs_a_valid_token(job, visitor, monkeypatch):

@@ -14,7 +14,7 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Endpoint, Tenant
 from webhooks_app.pages.policies import format_span
 
-from .editing import configure, create, portal, summary_links
+from .editing import create, portal, summary_links
 
 __all__ = ["portal"]
 
@@ -36,8 +36,8 @@ def test_choices_for_agents_and_migrations_are_hidden_by_default(portal):
     assert ("svix" in schemes, "django-webhook" in schemes) == (True, False)
 
 
-def test_project_lists_the_choices(portal, admin_client, settings):
-    configure(settings, PORTAL_FORMATS=["mcp"], PORTAL_SCHEMES=["svix"], PORTAL_POLICIES=["quick"])
+def test_project_lists_the_choices(portal, admin_client, configure):
+    configure(PORTAL_FORMATS=["mcp"], PORTAL_SCHEMES=["svix"], PORTAL_POLICIES=["quick"])
     offered = [[*read_choices(portal, "/portal/add/", name)] for name in ("format", "signing", "policy")]
     assert offered == [["mcp"], ["svix"], ["standard", "quick"]]
     assert summary_links(portal.add(policy="strict")) == ["policy"]
@@ -53,8 +53,8 @@ def test_rare_options_are_folded_until_one_is_rejected(portal):
     assert 'class="wh-rare" open' in portal.add(timeout="soon").text
 
 
-def test_policies_are_described_by_their_effect(portal, settings):
-    configure(settings, POLICIES={"short": {"base": "quick"}, "once": {"base": "quick", "waits": []}})
+def test_policies_are_described_by_their_effect(portal, configure):
+    configure(POLICIES={"short": {"base": "quick"}, "once": {"base": "quick", "waits": []}})
     assert read_choices(portal, "/portal/add/", "policy") == {
         "standard": "12 retries over about 3 days",
         "strict": "9 retries over about 3 days, only for temporary errors",

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 from django.contrib.sessions.models import Session
-from django.core.cache import cache
 from django.db import connection, transaction
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
+from django.urls import reverse
 from django.utils import timezone
 from django.utils.formats import date_format
 
@@ -433,7 +433,6 @@ def test_api_rate_limits_apply(
     settings.WEBHOOKS = {**settings.WEBHOOKS, "API_RATE_LIMITS": {"operation": 2}}
     statuses = [customer_client.post(f"{ROOT}{endpoint.public_id}/pause/").status_code for _ in range(4)]
     assert statuses == [302, 302, 429, 429]
-    cache.clear()
 
 
 @pytest.mark.parametrize("since", ["", "yesterday", "0001-01-01T00:00:00", "9999-12-31T23:59:59"])
@@ -509,3 +508,16 @@ def test_broker_password_is_saved_but_never_shown(customer_client: Client, setti
     assert (endpoint.description, endpoint.authentication) == ("Orders", before)
     Client().post(f"{ROOT}add/", {**sent, "password": "hunter2"})
     assert "hunter2" not in str([session.get_decoded() for session in Session.objects.all()])
+
+
+def test_turbo_does_not_submit_the_form_that_shows_a_new_secret(customer_client: Client) -> None:
+    """Turbo discards a response that is not a redirect. `tests/browser` has the real library."""
+    page = customer_client.get(f"{ROOT}add/").text
+    content = re.search(r'<div[^>]* id="wh-content"[^>]*>', page)
+    assert 'data-turbo="false"' in content[0]
+    assert content.end() < page.index('name="url"')
+
+
+def test_command_for_go_types_keeps_the_digits_of_numbers(customer_client: Client) -> None:
+    event_type("order.paid", schema={"type": "object", "properties": {"total": {"type": "number"}}})
+    assert "--type-mappings number=float64" in customer_client.get(reverse("webhooks_portal:events")).text

@@ -5,7 +5,7 @@ import pytest
 from tests.support.pages.portal import text_of
 from webhooks_app import endpoints, event_type
 
-from .editing import configure, create, editor, portal
+from .editing import create, editor, portal
 
 __all__ = ["editor", "portal"]
 
@@ -15,8 +15,8 @@ def convert(name, data, source, target):
 
 
 @pytest.fixture
-def endpoint(db, settings):
-    configure(settings, PAYLOAD_CONVERTER=f"{__name__}.convert")
+def endpoint(db, configure):
+    configure(PAYLOAD_CONVERTER=f"{__name__}.convert")
     event_type("order.paid", version=3)
     event_type("order.sent")
     event_type("user.new", version=2)

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.portal.editing import OTHER_URL, URL, configure
+from tests.portal.editing import OTHER_URL, URL
 from tests.support.pages.admin import fields_of, list_url
 from webhooks_app import endpoints
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, IdempotencyRecord
@@ -32,8 +32,8 @@ def test_corrected_form_does_not_add_a_second_endpoint_unnoticed(visitor, detour
 
 
 @pytest.mark.parametrize("action", ["add", "secret", "consumer"])
-def test_submission_that_an_earlier_release_has_handled_is_not_repeated(visitor, settings, action):
-    configure(settings, PULL_ENDPOINTS=True)
+def test_submission_that_an_earlier_release_has_handled_is_not_repeated(visitor, configure, action):
+    configure(PULL_ENDPOINTS=True)
     endpoint = endpoints.create_pull(["order.*"], tenant="acme").endpoint
     client = visitor("jo@acme")
     path = ADD if action == "add" else f"/portal/{endpoint.public_id}/{action}/"

@@ -8,7 +8,7 @@ import pytest
 from tests.support.pages import rows
 from webhooks_app import endpoints
 
-from .editing import URL, configure, create, portal
+from .editing import URL, create, portal
 
 __all__ = ["portal"]
 
@@ -61,8 +61,8 @@ def read_rules(portal):
 
 
 @pytest.mark.parametrize("policy", RULES)
-def test_default_policy_applies_without_http_endpoints(portal, settings, policy):
-    configure(settings, DEFAULT_POLICY=policy, PULL_ENDPOINTS=True)
+def test_default_policy_applies_without_http_endpoints(portal, configure, policy):
+    configure(DEFAULT_POLICY=policy, PULL_ENDPOINTS=True)
     endpoints.create_pull(["*"], tenant="acme")
     rows.registered(url=URL, tenant_id="globex", policy_overrides={"waits": []})
     assert read_rules(portal) == {NEW: RULES[policy]}
@@ -94,6 +94,6 @@ def test_endpoints_own_settings(portal, options, line, text):
     assert text in rules[line]
 
 
-def test_retries_end_with_the_retention_period(portal, settings):
-    configure(settings, RETENTION_DAYS=1)
+def test_retries_end_with_the_retention_period(portal, configure):
+    configure(RETENTION_DAYS=1)
     assert read_rules(portal)[NEW][1].endswith("9 retries over about 1 day.")

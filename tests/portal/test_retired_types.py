@@ -14,7 +14,7 @@ from webhooks_app.agents import mcp
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.ops.doctor import CHECKS
 
-from .editing import URL, configure, create, editor, portal
+from .editing import URL, create, editor, portal
 
 __all__ = ["editor", "portal"]
 
@@ -136,7 +136,7 @@ def test_opt_in_to_a_renamed_field_survives_an_edit(editor, monkeypatch, change)
     assert editor.save(**change).acknowledged_fields == ["order.paid:old_email"]
 
 
-def test_redaction_of_an_earlier_field_is_not_reported_as_a_typo(settings):
-    configure(settings, REDACT={"order.paid": dict.fromkeys(["old_email", "old_emial", "new_email"], "drop")})
+def test_redaction_of_an_earlier_field_is_not_reported_as_a_typo(configure):
+    configure(REDACT={"order.paid": dict.fromkeys(["old_email", "old_emial", "new_email"], "drop")})
     (message,) = [message.msg for message in run_checks() if message.id.endswith("W006")]
     assert "old_emial" in message

@@ -8,7 +8,6 @@ from django.contrib.auth.models import Permission, User
 from tests.portal.signatures import (
     HINT,
     SECRET,
-    configure,
     create,
     deliver,
     read,
@@ -26,7 +25,7 @@ from webhooks_app.actions.endpoints.secret_hints import list_secret_hints
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.models import EndpointSecret
 
-__all__ = ["clock", "configure", "receiver"]
+__all__ = ["clock", "receiver"]
 
 
 def list_pages(customer, endpoint):

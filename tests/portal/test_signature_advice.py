@@ -9,7 +9,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone, translation
 
-from tests.portal.signatures import SECRET, configure, create, deliver, read, receiver, run_test, verify_with
+from tests.portal.signatures import SECRET, create, deliver, read, receiver, run_test, verify_with
 from tests.support.actions.builders import OPERATOR
 from tests.support.api.client import Api
 from tests.support.net.receiver import Reply
@@ -21,7 +21,7 @@ from webhooks_app.extensions import SignatureScheme
 from webhooks_app.models import Attempt, AuditEntry, EndpointSecret, EndpointState
 from webhooks_app.notifications.incidents import send_owner_emails
 
-__all__ = ["clock", "configure", "receiver", "wait"]
+__all__ = ["clock", "receiver", "wait"]
 
 SECRET_ADVICE = "with this endpoint's current signing secret and the raw body"
 KEY_ADVICE = "with this endpoint's current public key and the raw body"

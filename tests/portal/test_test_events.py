@@ -7,7 +7,7 @@ import pytest
 from django.urls import reverse
 from jsonschema_rs import Draft202012Validator
 
-from tests.portal.signatures import SECRET, configure, create, deliver, read, receiver, run_test, verify_with
+from tests.portal.signatures import SECRET, create, deliver, read, receiver, run_test, verify_with
 from tests.support.api.client import Api
 from tests.support.net.receiver import Reply
 from tests.support.pages.admin import page_url
@@ -15,7 +15,7 @@ from tests.support.pipeline.fixtures import clock
 from webhooks_app import endpoints, event_types
 from webhooks_app.models import Attempt
 
-__all__ = ["clock", "configure", "receiver"]
+__all__ = ["clock", "receiver"]
 
 PLAIN = {"message": "hello"}
 REJECTED = "A test succeeded, but the latest real event was rejected"

@@ -10,7 +10,7 @@ from tests.support.api.client import Api
 from tests.support.brokers.pubsub import make_key_file
 from tests.support.pages.rows import OPERATOR
 from tests.support.pipeline.fixtures import clock
-from webhooks_app import endpoints, event_types
+from webhooks_app import endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.endpoints.lifecycle import disable
@@ -25,7 +25,7 @@ from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 from webhooks_app.net import guard
 from webhooks_app.portal.destination_types import get_destination_types
 
-from .editing import Editor, configure, portal
+from .editing import Editor, portal
 
 __all__ = ["clock", "portal"]
 
@@ -68,11 +68,10 @@ BROKERS = [kind for kind in KINDS if kind != "memory"]
 
 
 @pytest.fixture(autouse=True)
-def _world(portal, settings):
+def _world(portal, configure):
     event_type("order.paid")
     hosts = ("*.amazonaws.com", "*.googleapis.com", "*.example.com", "*.customer.com", "*.slack.com")
     configure(
-        settings,
         DESTINATIONS=list(KINDS),
         STATIC_HOSTS=dict.fromkeys((*hosts, "discord.com", "*.logic.azure.com"), ("127.0.0.1",)),
         AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender",
@@ -82,7 +81,7 @@ def _world(portal, settings):
 
 
 @pytest.fixture
-def lose_hosts(settings, monkeypatch):
+def lose_hosts(configure, monkeypatch):
     """Return a function after which no host name resolves."""
 
     def fail(host, timeout):
@@ -90,7 +89,7 @@ def lose_hosts(settings, monkeypatch):
 
     def lose():
         monkeypatch.setattr(guard, "look_up", fail)
-        configure(settings, STATIC_HOSTS={})
+        configure(STATIC_HOSTS={})
 
     return lose
 
@@ -184,9 +183,8 @@ def test_expired_certificate_blocks_no_other_change(check_write_back, portal, cl
         endpoints.update(endpoint, authentication={"client_certificate": other})
 
 
-def test_field_that_became_personal_blocks_no_other_change(check_write_back, monkeypatch):
+def test_field_that_became_personal_blocks_no_other_change(check_write_back):
     endpoint = endpoints.update(register(), payload_mode="fat")
-    monkeypatch.setattr(event_types, "_types", {})
     event_type("order.paid", personal=["email"])
     check_write_back(endpoint)
 

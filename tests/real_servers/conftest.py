@@ -6,13 +6,13 @@ import pytest
 
 from scripts.servers.oauth import OAuthToolkit
 from tests.support.net.receiver import Receiver
-from tests.support.pipeline.fixtures import configure, wakes, worker
+from tests.support.pipeline.fixtures import wakes, worker
 from tests.support.plugins.servers import private
 from webhooks_app.worker import loop
 
 from .site import Certificates, Site
 
-__all__ = ["configure", "wakes", "worker"]
+__all__ = ["wakes", "worker"]
 
 
 @pytest.fixture(scope="session")

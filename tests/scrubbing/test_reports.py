@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from webhooks_app.scrubbing.reports import scrub_event
+
 pytestmark = pytest.mark.once
 
 
@@ -59,3 +61,17 @@ def test_no_entry_point_sends_secrets(tmp_path: Path, mode: str) -> None:
         assert ("/api/dist", "own") in sent
         assert ("/library/logger", "library") in sent
         assert ("/logged/exception/values/type", "ConnectionError") in sent
+
+
+def test_variables_of_the_apps_frames_are_filtered() -> None:
+    frames = [
+        {"module": "shop.views", "vars": {"order": "'order-1001'"}},
+        {"module": "webhooks_app.actions.endpoints.register", "vars": {"headers": "{'X-Key': 'hunter2'}"}},
+    ]
+    report = {
+        "exception": {"values": [{"stacktrace": {"frames": frames}}]},
+        "request": {"url": "https://shop.test/settings/", "data": {"token": "hunter2"}},
+    }
+    sent = json.dumps(scrub_event(report))
+    assert "hunter2" not in sent
+    assert "order-1001" in sent

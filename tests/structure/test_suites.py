@@ -38,6 +38,13 @@ def test_each_test_belongs_to_exactly_one_part():
     assert {test: counts[test] for test in everything if counts[test] != 1} == {}
 
 
+@pytest.mark.long
+def test_make_test_selects_each_named_test():
+    selected = collect(*suites.QUICK.build_selection())
+    names = {name for test in selected for name in (test, test.partition("[")[0])}
+    assert {suites.WORKER_TEST, *suites.LOSS_TESTS} - names == set()
+
+
 def test_each_folder_of_tests_belongs_to_one_part():
     """This is the quick counterpart of the previous test. Three folders mark all their tests."""
     folders = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/**/test_*.py")}

@@ -16,7 +16,6 @@ from tests.support.net.relay import Relay
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.net.sockets import Budget
-from webhooks_app.pipeline import publisher
 from webhooks_app.topics import claims, reading, store
 from webhooks_app.worker import standalone, topics
 
@@ -150,7 +149,6 @@ class TestRedisStreams(Topics):
         until(lambda: written() == [0])
         stop.set()
         thread.join(TIMEOUT_SECONDS)
-        publisher.reset()
         assert ended == [True]
 
     def test_latest_skips_existing_entries(self, server: Server) -> None:

@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from tests.portal.signatures import configure, create, receiver, run_test
+from tests.portal.signatures import create, receiver, run_test
 
 from . import toolchains
 
-__all__ = ["configure", "receiver"]
+__all__ = ["receiver"]
 
 pytestmark = pytest.mark.django_db
 

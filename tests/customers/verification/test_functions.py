@@ -9,7 +9,7 @@ from typing import NamedTuple
 import pytest
 from django.db import transaction
 
-from tests.portal.editing import Editor, configure, create, portal, receiver, sent_headers
+from tests.portal.editing import Editor, create, portal, receiver, sent_headers
 from tests.support.net.receiver import Receiver
 from tests.support.pages.stacks import read_stacks
 from webhooks_app import emit, endpoints
@@ -110,8 +110,8 @@ def test_every_scheme_has_a_function():
 
 
 @pytest.mark.parametrize(("framework", "scheme"), CELLS)
-def test_function(portal, receiver, settings, tmp_path, framework, scheme):
-    configure(settings, SHA256_HEADER="X-Shop-Signature", PORTAL_SCHEMES=[scheme])
+def test_function(portal, receiver, configure, tmp_path, framework, scheme):
+    configure(SHA256_HEADER="X-Shop-Signature", PORTAL_SCHEMES=[scheme])
     portal.add(url=receiver.url("acme"))
     endpoint = Endpoint.objects.get()
     path = f"/portal/{endpoint.public_id}/secret/"

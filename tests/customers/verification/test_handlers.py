@@ -14,7 +14,7 @@ import pytest
 from django.core.management import call_command
 from django.db import transaction
 
-from tests.portal.editing import configure, create, portal
+from tests.portal.editing import create, portal
 from tests.support.net.receiver import Receiver, Reply
 from tests.support.pages.stacks import read_stacks
 from tests.support.timeouts import TIMEOUT_SECONDS
@@ -89,8 +89,8 @@ class Customer:
 
 
 @pytest.mark.parametrize(("framework", "scheme"), CELLS)
-def test_handler(portal, settings, framework, scheme):
-    configure(settings, PORTAL_SCHEMES=[scheme], REQUIRE_HTTPS=False, TRANSPORT="auto")
+def test_handler(portal, configure, framework, scheme):
+    configure(PORTAL_SCHEMES=[scheme], REQUIRE_HTTPS=False, TRANSPORT="auto")
     endpoint = create(signing=[scheme])
     page = portal.client.post(f"/portal/{endpoint.public_id}/secret/", {"overlap": "24"}).text
     blocks = read_stacks(page)[framework]
@@ -99,7 +99,7 @@ def test_handler(portal, settings, framework, scheme):
     variables = {"WEBHOOK_SECRET": read_key(page)}
 
     with Receiver() as proxy, closing(PROJECTS[framework](blocks, variables)) as project:
-        configure(settings, EXTRA_PORTS=[project.port, proxy.port], STATIC_HOSTS={HOST: ["127.0.0.1"]})
+        configure(EXTRA_PORTS=[project.port, proxy.port], STATIC_HOSTS={HOST: ["127.0.0.1"]})
         proxy_url = f"http://{HOST}:{proxy.port}{path}"
         # Only these schemes sign the URL, which therefore cannot change during the test.
         url = proxy_url if scheme.startswith("rfc9421") else f"http://{HOST}:{project.port}{path}"

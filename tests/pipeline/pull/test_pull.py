@@ -55,12 +55,9 @@ class BinaryFormat(BodyFormat):
 
 
 @pytest.fixture(autouse=True)
-def configure(settings, caplog):
-    def change(**values):
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-    change(PULL_ENDPOINTS=True, OWNER_EMAILS=f"{__name__}.get_owner_email")
-    yield change
+def _settings(configure, caplog):
+    configure(PULL_ENDPOINTS=True, OWNER_EMAILS=f"{__name__}.get_owner_email")
+    yield
     assert not [record for record in caplog.get_records("call") if "overlooked" in record.getMessage()]
 
 

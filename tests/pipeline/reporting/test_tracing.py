@@ -250,7 +250,6 @@ def test_erasure_removes_trace_context(spans: Spans, receiver: Receiver):
 @pytest.mark.django_db
 def test_a_broker_gets_the_trace_of_each_event(spans: Spans, configure: Callable[..., None]):
     configure(TRACING=True, DEV_RECEIVERS=True, DESTINATIONS=["memory"])
-    memory.forget()
     endpoint = EndpointFactory(url="memory://localhost/traced", kind="memory")
     waiting(endpoint, 3)
     run_pipeline()

@@ -1,7 +1,6 @@
 """Settings and observers for the tests of the actions."""
 
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
@@ -19,14 +18,10 @@ NETWORK = {
 
 
 @pytest.fixture(autouse=True)
-def network(settings: Any) -> Callable[..., None]:
+def network(configure: Callable[..., None]) -> Callable[..., None]:
     """Resolve host names without DNS. Call the fixture's value to override more settings."""
-
-    def change(**values: Any) -> None:
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-    change(**NETWORK)
-    return change
+    configure(**NETWORK)
+    return configure
 
 
 @pytest.fixture

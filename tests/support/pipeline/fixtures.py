@@ -3,7 +3,6 @@
 import threading
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
-from typing import Any
 
 import pytest
 from django.utils import timezone
@@ -109,16 +108,6 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Receiver:
     scripted = Receiver()
     monkeypatch.setattr(https, "transport", lambda: scripted)
     return scripted
-
-
-@pytest.fixture
-def configure(settings: Any) -> Callable[..., None]:
-    """Change values of the WEBHOOKS setting for this test."""
-
-    def change(**values: Any) -> None:
-        settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-
-    return change
 
 
 @pytest.fixture

@@ -4,8 +4,9 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from scripts.suites import EVERYDAY_SERVERS, GUARDS, QUICK_PATHS, WORKER_TEST
+from scripts.suites import EVERYDAY_SERVERS, GUARDS, LOSS_TESTS, QUICK_PATHS, WORKER_TEST
 
+NAMED_TESTS = {WORKER_TEST, *LOSS_TESTS}
 REST_MARKERS = {"hosts", "long", "wheel", "e2e"}
 # The beginnings of paths. These tests, like those with one of the markers, also keep the real clock.
 REST_PATHS = (
@@ -52,7 +53,8 @@ def pytest_itemcollected(item):
     is_rest = item.get_closest_marker("slow") or waits_in_real_time(item)
     if is_rest:
         item.add_marker(pytest.mark.rest)
-    if item.nodeid == WORKER_TEST or (item.nodeid.startswith(QUICK_PATHS) and not is_rest):
+    is_named = not NAMED_TESTS.isdisjoint((item.nodeid, item.nodeid.partition("[")[0]))
+    if is_named or (item.nodeid.startswith(QUICK_PATHS) and not is_rest):
         item.add_marker(pytest.mark.quick)
     if any(fnmatchcase(item.nodeid, guard) for guard in GUARDS):
         item.add_marker(pytest.mark.guard)

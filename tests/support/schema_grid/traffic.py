@@ -15,7 +15,6 @@ from tests.support.schema_grid.sources import LARGE_INTEGER, ORDER_SOURCES, UNIO
 from tests.support.schemas import INTEGER, STRING, record
 from tests.testapp import models
 from webhooks_app import connect_model, emit, endpoints, event_type, event_types
-from webhooks_app.connect import bindings
 from webhooks_app.core.formats import FORMATS
 from webhooks_app.core.formats.chat import CHAT_FORMATS
 
@@ -219,15 +218,12 @@ def bodies(db, configure, receiver, wait):
         STATIC_HOSTS={"*.hooks.test": ["127.0.0.1"]},
         ALLOW_NETWORKS=["127.0.0.0/8"],
     )
-    try:
-        events = register_types()
-        created = create_endpoints()
-        send_events(events, created)
-        created["operations"] = send_operational_events(receiver, wait)
-        created["pinged"] = send_ping()
-        created["challenged"] = send_challenge(configure)
-        found = [body for name in sorted(created) for body in read_bodies(receiver, name, created[name])]
-        assert Counter(body.endpoint for body in found).keys() == created.keys()
-        yield found
-    finally:
-        bindings.registry.clear()
+    events = register_types()
+    created = create_endpoints()
+    send_events(events, created)
+    created["operations"] = send_operational_events(receiver, wait)
+    created["pinged"] = send_ping()
+    created["challenged"] = send_challenge(configure)
+    found = [body for name in sorted(created) for body in read_bodies(receiver, name, created[name])]
+    assert Counter(body.endpoint for body in found).keys() == created.keys()
+    return found

@@ -3,6 +3,7 @@
 import hmac
 import json
 from concurrent.futures import ThreadPoolExecutor
+from io import BytesIO
 from typing import Any
 
 import pytest
@@ -120,6 +121,19 @@ def test_chunked_body_that_the_server_has_not_decoded_is_not_stored_as_empty() -
     with configured(postmark="a:b"):
         assert Client().generic("POST", "/webhooks/in/postmark/", headers=headers).status_code == 411
     assert not InboundEvent.objects.exists()
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("size", "status"), [(2_000, 200), (2_001, 413)])
+def test_chunked_body_is_stored_whole_or_not_at_all(configure, size, status):
+    """Postmark does not sign the body, so a truncated one would be accepted."""
+    configure(INBOUND_SECRETS={"postmark": "a:b"}, INBOUND_MAX_BODY_BYTES=2_000)
+    body = b"{}".ljust(size)
+    headers = {"authorization": "Basic YTpi", "transfer-encoding": "chunked"}
+    environ = {"wsgi.input": BytesIO(body), "wsgi.input_terminated": True}
+    response = Client().generic("POST", "/webhooks/in/postmark/", headers=headers, **environ)
+    assert response.status_code == status
+    assert [bytes(event.body) for event in InboundEvent.objects.all()] == ([body] if status == 200 else [])
 
 
 @pytest.mark.django_db

@@ -48,6 +48,12 @@ def test_receiver_that_encodes_the_body_again_fails(receiver, customer, format):
     assert "The test failed" in read(customer, run_test(customer, endpoint))
 
 
+def test_receiver_can_store_the_test_in_latin_1(receiver, customer):
+    run_test(customer, create(receiver))
+    text = json.dumps(read_data(receiver), ensure_ascii=False)
+    assert text.encode("latin-1", "replace").decode("latin-1") == text
+
+
 def test_published_schema_accepts_any_test_data(receiver, customer):
     """Customers' validators were generated from earlier documents, which did not restrict the data either."""
     document = customer.get(re.search('href="([^"]*)"[^>]*>\\s*Download ', read_events(customer))[1]).json()

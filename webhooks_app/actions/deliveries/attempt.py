@@ -154,8 +154,8 @@ def check_event_sendable(actor: Actor, row: Delivery) -> None:
 TEST_EVENT_TYPE = "webhook.test"
 TEST_EVENT_DATA = {"message": "hello"}
 # JSON encoders spell these values in different ways. As with real events, the signature is therefore invalid
-# for a receiver that parses the body and encodes it again.
-REALISTIC_TEST_DATA = {**TEST_EVENT_DATA, "text": "café & tea, 1/2 €", "numbers": [1.0, 1e-07]}
+# for a receiver that parses the body and encodes it again. The text fits in a Latin-1 database.
+REALISTIC_TEST_DATA = {**TEST_EVENT_DATA, "text": "café & tea, 1/2 cup", "numbers": [1.0, 1e-07]}
 
 
 def send_test(

@@ -51,7 +51,7 @@ from .drafts import (
 )
 from .errors import describe_error
 from .headers import add_security_headers
-from .language import get_page_language, use_page_language, use_template_language
+from .language import get_page_language, is_replaced, use_page_language, use_template_language
 from .visit import get_account, get_visit
 
 logger = logging.getLogger("webhooks_app.portal")
@@ -353,6 +353,7 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
         "site_language": visit.site_language,
         # This is a function, so the check runs only if a template uses it.
         "is_delayed": is_delayed,
+        "has_own_security_page": _has_own_security_page,
         "worker_hint": _get_worker_hint if settings.DEBUG else "",
         "sender_hint": _SENDER_HINT if settings.DEBUG else "",
         **(_get_permission_flags(actor) if actor else {}),
@@ -375,6 +376,10 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
     if visit.has_link:
         common["csrf_token"] = embedding.get_csrf_token(request)
     return common
+
+
+def _has_own_security_page() -> bool:
+    return any(is_replaced(f"webhooks_app/portal/{name}.html") for name in ("security", "signature_problems"))
 
 
 def _get_back_url(request: HttpRequest) -> str:

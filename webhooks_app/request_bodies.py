@@ -50,9 +50,18 @@ def _find_reader(request: HttpRequest) -> Callable[[int], bytes] | None:
     if encoding != "chunked" and (encoding or has_length):
         return None
     if not hasattr(request, "scope"):
-        is_decoded = request.META.get("wsgi.input_terminated") and not has_length
-        return request.META["wsgi.input"].read if is_decoded else None
-    # An ASGI server always decodes the body, and middleware may have read it.
+        if has_length or not request.META.get("wsgi.input_terminated"):
+            return None
+        if not _has_replaced_body(request):
+            return request.META["wsgi.input"].read
+    # An ASGI server or the project's middleware has supplied the body, and middleware may have read it.
     if "_body" in vars(request):
         return BytesIO(request.body).read
     return None if getattr(request, "_read_started", False) else request.read
+
+
+def _has_replaced_body(request: HttpRequest) -> bool:
+    """Return whether middleware has replaced the empty body of a WSGI request, using the server's stream."""
+    if "_body" in vars(request):
+        return bool(request.body)
+    return getattr(vars(request).get("_stream"), "limit", None) != 0

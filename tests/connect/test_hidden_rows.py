@@ -5,6 +5,7 @@ from contextlib import suppress
 import pytest
 from django.db import connection, transaction
 from django.db.models.signals import post_delete, pre_delete
+from django.test.utils import CaptureQueriesContext
 
 from tests.support.connect.model_events import EVENTS, connect, deferring, events
 from tests.support.connect.models import Gift, Line, Order, RushOrder, Tag
@@ -198,3 +199,15 @@ def test_row_that_sql_has_removed_is_not_logged_if_nothing_can_hide_it(tables, d
         create()
         cursor.execute(sql)
     assert (events(), caplog.messages) == ([], [])
+
+
+@pytest.mark.pg
+def test_catalog_is_read_once_for_all_rows_that_sql_has_removed(tables, deferring):
+    connect(get_name)
+    for _ in range(2):
+        with CaptureQueriesContext(connection) as queries, transaction.atomic():
+            for _ in range(5):
+                create()
+            with connection.cursor() as cursor:
+                cursor.execute("DELETE FROM connect_order")
+        assert sum("row_security_active" in query["sql"] for query in queries) == 1

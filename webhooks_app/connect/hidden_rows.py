@@ -24,6 +24,8 @@ _FIND_HIDING_TABLE: Final = """
 
 # The primary keys that the transaction has logged for each model.
 _logged_keys: TransactionHistory[Any] = TransactionHistory()
+# Whether the database can hide each model's rows. A transaction asks once, however many rows are missing.
+_hiding_models: TransactionHistory[bool] = TransactionHistory()
 
 
 def report_missing_row(model: type[Model], pk: Any, using: str) -> None:
@@ -47,6 +49,14 @@ def report_missing_row(model: type[Model], pk: Any, using: str) -> None:
 
 
 def _can_hide_rows(model: type[Model], using: str) -> bool:
+    can_hide = next(_hiding_models.newest_first(using, model), None)
+    if can_hide is None:
+        can_hide = _has_hiding_table(model, using)
+        _hiding_models.add(using, model, can_hide)
+    return can_hide
+
+
+def _has_hiding_table(model: type[Model], using: str) -> bool:
     connection = connections[using]
     if connection.vendor != "postgresql":
         return False

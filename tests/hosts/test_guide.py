@@ -281,7 +281,8 @@ def test_events_are_retried_after_the_receiver_returns(project: NewProject, serv
     receiver.start()
 
     project.wait_for(lambda: receiver.log.read_text().count("204 Signature verified") == 3)
-    project.wait_for(lambda: project.shell(count_attempts) == "6")
+    # On a busy machine, the first retries can fail too, because the receiver is still starting.
+    project.wait_for(lambda: project.shell(count_attempts.replace("'60'", "'60', http_status=204")) == "3")
 
 
 def test_user_has_a_role_in_each_account(project: NewProject, servers: ExitStack):

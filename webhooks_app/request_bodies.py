@@ -5,7 +5,7 @@ Under WSGI, Django presents such a body as empty. Django REST framework does so 
 
 from collections.abc import Callable
 from io import BytesIO
-from typing import Final
+from typing import BinaryIO, Final
 
 from django.http import HttpRequest
 from django.http.request import UnreadablePostError
@@ -53,7 +53,8 @@ def _find_reader(request: HttpRequest) -> Callable[[int], bytes] | None:
         if has_length or not request.META.get("wsgi.input_terminated"):
             return None
         if not _has_replaced_body(request):
-            return request.META["wsgi.input"].read
+            stream: BinaryIO = request.META["wsgi.input"]
+            return stream.read
     # An ASGI server or the project's middleware has supplied the body, and middleware may have read it.
     if "_body" in vars(request):
         return BytesIO(request.body).read

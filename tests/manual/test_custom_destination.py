@@ -9,8 +9,11 @@ from types import ModuleType
 import pytest
 
 from scripts.servers.processes import Server, ask
+from tests.destinations.conftest import close_pooled_connections, ignore_interruptions
 from tests.support.brokers.conformance import Conformance, Found, check_tls
 from webhooks_app.destinations.config import Login
+
+__all__ = ["close_pooled_connections", "ignore_interruptions"]
 
 PAGE = Path(__file__).parents[2] / "docs/howto/extensions.md"
 

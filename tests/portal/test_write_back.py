@@ -10,7 +10,7 @@ from tests.support.api.client import Api
 from tests.support.brokers.pubsub import make_key_file
 from tests.support.pages.rows import OPERATOR
 from tests.support.pipeline.fixtures import clock
-from webhooks_app import endpoints
+from webhooks_app import endpoints, event_types
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.endpoints.lifecycle import disable
@@ -185,6 +185,7 @@ def test_expired_certificate_blocks_no_other_change(check_write_back, portal, cl
 
 def test_field_that_became_personal_blocks_no_other_change(check_write_back):
     endpoint = endpoints.update(register(), payload_mode="fat")
+    event_types._types.clear()  # A new deployment changes the definition.
     event_type("order.paid", personal=["email"])
     check_write_back(endpoint)
 

@@ -19,11 +19,12 @@ def find_log_limiters(module_count):
 
 @pytest.fixture(autouse=True)
 def restored_process_state():
-    """Restore event types, connected models, listeners and inbound handlers, and empty the caches."""
+    """Restore event types, connected models, listeners, handlers and the publisher, and empty the caches."""
     from webhooks_app import event_types
     from webhooks_app.connect import bindings
     from webhooks_app.destinations import memory
     from webhooks_app.inbound import handlers
+    from webhooks_app.pipeline import publisher
     from webhooks_app.pipeline.reporting import listeners
 
     dicts = [(registry, dict(registry)) for registry in (event_types._types, bindings.registry)]
@@ -33,9 +34,13 @@ def restored_process_state():
     event_types._compared_names.clear()
     cache.clear()
     memory.forget()
+    first_publisher = publisher._publisher.present
     yield
     for registry, entries in dicts:
         registry.clear()
         registry.update(entries)
     for registry, entries in lists:
         registry[:] = entries
+    last_publisher = publisher._publisher.present
+    if last_publisher not in (None, first_publisher) and last_publisher.setting is None:
+        publisher.reset()  # A worker has installed its own queue, which ignores the QUEUE setting.

@@ -8,6 +8,7 @@ from scripts.servers.processes import wait_until
 from scripts.services import Redis, Server
 from tests.support.brokers.conformance import check_tls, dripping, errors, event, punctuated_event, send
 from tests.support.brokers.redis_streams import RedisStreamsCase
+from tests.support.plugins.servers import requires
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
@@ -52,6 +53,7 @@ class TestRedisStreams(RedisStreamsCase):
         assert sent.result.error == "unauthorized"
         assert "+wait" in explain_failure(sent.result).fix
 
+    @requires("redis-server")
     @pytest.mark.parametrize("was_open", [False, True])
     def test_missing_login_is_unauthorized(self, monkeypatch, was_open: bool):
         """Redis resets the connection after a long unauthenticated command, which can discard its error."""

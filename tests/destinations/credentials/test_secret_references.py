@@ -13,7 +13,6 @@ from django.db import transaction
 from django.utils import timezone
 from standardwebhooks import Webhook
 
-from scripts.services import Redis
 from tests.support.actions.builders import tenant
 from tests.support.api.client import errors
 from tests.support.brokers.reading import until, worker
@@ -192,13 +191,13 @@ def test_agent_clients_cannot_use_references(receiver):
 
 
 @pytest.fixture
-def broker():
+def broker(own_redis):
     """Return a Redis stream with a long username and password, the latter as a reference."""
-    with Redis() as server, closing(redis.Redis("127.0.0.1", server.port)) as admin:
+    with closing(redis.Redis("127.0.0.1", own_redis.port)) as admin:
         admin.execute_command("ACL", "SETUSER", "u" * 5_000, "on", ">" + "p" * 5_000, "~*", "+@all")
         admin.xadd("orders", {"data": "{}"})
         login = {"username": "u" * 5_000, "password": REFERENCE}
-        yield {"url": f"redis://localhost:{server.port}/orders", "authentication": {"login": login}}
+        yield {"url": f"redis://localhost:{own_redis.port}/orders", "authentication": {"login": login}}
 
 
 def test_broker_password_follows_the_store(mine, broker):

@@ -19,7 +19,7 @@ def find_log_limiters(module_count):
 
 @pytest.fixture(autouse=True)
 def restored_process_state():
-    """Restore event types, connected models, listeners, handlers and the publisher, and empty the caches."""
+    """Empty the caches before a test. Afterward, restore the registries and remove a worker's queue."""
     from webhooks_app import event_types
     from webhooks_app.connect import bindings
     from webhooks_app.destinations import memory
@@ -34,13 +34,12 @@ def restored_process_state():
     event_types._compared_names.clear()
     cache.clear()
     memory.forget()
-    first_publisher = publisher._publisher.present
     yield
     for registry, entries in dicts:
         registry.clear()
         registry.update(entries)
     for registry, entries in lists:
         registry[:] = entries
-    last_publisher = publisher._publisher.present
-    if last_publisher not in (None, first_publisher) and last_publisher.setting is None:
+    active = publisher._publisher.present
+    if active is not None and active.setting is None:
         publisher.reset()  # A worker has installed its own queue, which ignores the QUEUE setting.

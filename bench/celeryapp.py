@@ -9,6 +9,8 @@ from unittest import mock
 import requests
 from celery import Celery, signals
 
+from bench.compat import load_internal
+
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "bench.settings")
 
 app = Celery("bench")
@@ -36,10 +38,9 @@ def simple(url: str, key: int) -> None:
 def shorten_retention(**_: Any) -> None:
     """Prune by BENCH_RETENTION_SECONDS if it is set, because RETENTION_DAYS takes only whole days."""
     if seconds := os.environ.get("BENCH_RETENTION_SECONDS"):
-        from webhooks_app.tenancy import Retention
-
-        days: Any = float(seconds) / 86_400
-        retention = Retention(lambda _: days, days)
+        retention_class = load_internal("db.tenancy:Retention", "tenancy:Retention")
+        days = float(seconds) / 86_400
+        retention = retention_class(lambda _: days, days)
         mock.patch("webhooks_app.actions.retention.prune.load_retention", return_value=retention).start()
 
 

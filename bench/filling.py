@@ -11,13 +11,13 @@ from bench import sample
 from bench.compat import load_internal
 from webhooks_app.core.signing.keys import Secret
 from webhooks_app.events import emit_many
-from webhooks_app.ids import new_id
 from webhooks_app.models import Endpoint, EndpointSecret, EndpointState
 from webhooks_app.pipeline import publisher
 from webhooks_app.pipeline.publisher import PollQueue
 
 BATCH_SIZE = 1_000
 encrypt_secret = load_internal("destinations.encryption:encrypt_secret", "destinations.sealing:seal_secret")
+new_id = load_internal("runtime.ids:new_id", "ids:new_id")
 
 
 def add_endpoints(owners: Sequence[tuple[str | None, str]], *, secret: str = "", **values: Any) -> list[int]:

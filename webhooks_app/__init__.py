@@ -3,7 +3,7 @@
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-__version__ = "0.14.0"
+__version__ = "0.15.0.dev0"
 __all__ = [
     "Actor",
     "BroadcastRef",
@@ -89,19 +89,7 @@ _MODULE_BY_NAME = {
     "revoke_portal_links": "portal_links",
 }
 # The modules that a project can use as attributes after `import webhooks_app`.
-_SUBMODULES = (
-    "actions",
-    "connect",
-    "destinations",
-    "endpoints",
-    "events",
-    "ids",
-    "net",
-    "signals",
-    "subscribers",
-    "tenancy",
-    "worker",
-)
+_SUBMODULES = ("destinations", "endpoints", "events", "signals")
 # The functions that a project calls in `AppConfig.ready()`, and whose modules import the models.
 _CALLED_IN_READY = ("connect_django_webhook_models", "connect_model", "on_event")
 

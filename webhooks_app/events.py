@@ -19,6 +19,7 @@ from django.utils import timezone
 from django.utils.functional import Promise
 
 from .conf import current
+from .db.tenancy import RetentionLookup, load_retention_days
 from .db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error, open_cursor
 from .exceptions import InvalidEvent, NotFound, OutboxError
 from .models import OutboxEntry
@@ -29,7 +30,6 @@ from .pipeline.emitting.emit import Draft, EventRef, append_to_outbox
 from .pipeline.emitting.validation import build_draft, build_event_key
 from .pipeline.reporting.spans import trace_emit
 from .scrubbing import protect_error_reports
-from .tenancy import RetentionLookup, load_retention_days
 
 __all__ = ["EventRef", "aemit", "aemit_many", "cancel_event", "emit", "emit_many"]
 

@@ -22,8 +22,8 @@ from .actions.python_caller import (
     to_plain_value,
     use_argument_names,
 )
+from .conf.routing import PORTAL, is_included
 from .exceptions import ConfigurationError
-from .routing import PORTAL, is_included
 from .scrubbing import protect_error_reports
 
 __all__ = ["PortalLink", "create_portal_link", "revoke_portal_link", "revoke_portal_links"]

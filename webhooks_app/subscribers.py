@@ -7,12 +7,12 @@ from django.db.models import Q
 from .conf import current
 from .core.matching.channels import split_channels
 from .core.matching.subscriptions import EventAttributes, is_subscribed
+from .db.tenancy import load_partner_id
 from .events import Reference, prepare
 from .models import Endpoint
 from .pipeline.emitting.emit import Draft
 from .pipeline.events.subscriptions import build_subscription
 from .pipeline.reporting.listeners import has_listener
-from .tenancy import load_partner_id
 
 __all__ = ["has_subscribers"]
 

@@ -14,7 +14,7 @@ from django.http import HttpRequest, HttpResponseBase
 from django.views.decorators.csrf import csrf_exempt
 
 from .api.routes import build_patterns
-from .routing import View
+from .conf.routing import View
 
 __all__ = ["app_name", "urlpatterns"]
 

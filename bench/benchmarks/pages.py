@@ -20,7 +20,6 @@ from bench.receiver import percentile
 from bench.results import Result, at_most
 from bench.urls import CUSTOMER
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.ids import new_id
 from webhooks_app.models import Attempt, Delivery, Job
 
 REQUESTS_PER_TURN = 5
@@ -86,7 +85,7 @@ def _pages(failing: int) -> dict[str, str]:
     public_id = last.endpoint.public_id
     # No worker runs, so the job and the delivery stay unfinished, and their pages poll.
     job = Job.objects.create(
-        public_id=new_id("job"),
+        public_id=filling.new_id("job"),
         kind="recover",
         endpoint_id=failing,
         tenant_id=TENANT,

@@ -12,8 +12,8 @@ from tests.support.plans import explained
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.retention.prune import PruneResult, prune
 from webhooks_app.core.states import EXHAUSTED
-from webhooks_app.ids import new_id
 from webhooks_app.models import AuditEntry, Delivery, IdempotencyRecord, Job, OutboxEntry, RateBucket
+from webhooks_app.runtime.ids import new_id
 
 pytestmark = pytest.mark.django_db
 

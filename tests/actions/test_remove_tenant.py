@@ -11,9 +11,9 @@ from tests.support.commands import run
 from webhooks_app import create_portal_link, emit, remove_tenant, tenants
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
-from webhooks_app.ids import new_id
 from webhooks_app.management.base import run_job
 from webhooks_app.models import ApiKey, AuditEntry, Delivery, Endpoint, OutboxEntry, Tenant, TopicSubscription
+from webhooks_app.runtime.ids import new_id
 
 pytestmark = pytest.mark.django_db
 

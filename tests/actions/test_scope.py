@@ -21,8 +21,8 @@ from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.core.ids import delivery_id
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.exceptions import NotFound
-from webhooks_app.ids import new_id
 from webhooks_app.models import ApiKey, Job, Partner, Tenant
+from webhooks_app.runtime.ids import new_id
 
 pytestmark = pytest.mark.django_db
 

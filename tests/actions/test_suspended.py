@@ -5,9 +5,9 @@ from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, make_endpoint
 from webhooks_app.actions.deliveries import attempt as sending
+from webhooks_app.db.tenancy import check_not_suspended
 from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Attempt, Endpoint, Partner, Tenant
-from webhooks_app.tenancy import check_not_suspended
 
 pytestmark = pytest.mark.django_db
 

@@ -22,13 +22,14 @@ from tests.support.pages.admin import (
     verb_url,
 )
 from tests.support.pages.portal import text_of
-from webhooks_app import conf, emit, tenancy
+from webhooks_app import conf, emit
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries import search
 from webhooks_app.admin import audit
 from webhooks_app.checks.integrations import check_tenancy
+from webhooks_app.db import tenancy
+from webhooks_app.db.tenancy import load_retention, load_retention_days
 from webhooks_app.models import ApiKey, AuditEntry, Delivery, Event, Partner, Tenant
-from webhooks_app.tenancy import load_retention, load_retention_days
 from webhooks_app.worker import inline
 
 NAMES = {2: gettext_lazy("Birch Ltd"), 3: "Cedar"}

@@ -7,7 +7,7 @@ from django.test import Client
 from django.urls import NoReverseMatch, include, path
 
 from tests.support.api.client import ROOT, Api
-from webhooks_app.routing import reverse_url
+from webhooks_app.conf.routing import reverse_url
 
 WEBHOOK = {"url": "https://x.hooks.test/in", "events": ["*"]}
 

@@ -17,13 +17,14 @@ from tests.support.api.every import ALL, ids_of
 from tests.support.api.fixtures import api, tenants
 from tests.support.pages.portal import all_states, paths, text_of
 from tests.support.pages.portal_fixtures import _resolver, _worker, visitor
-from webhooks_app import emit, tenancy
+from webhooks_app import emit
 from webhooks_app.actions.deliveries.outbox_events import search_outboxes
 from webhooks_app.actions.jobs.recover import recover
+from webhooks_app.db import tenancy
+from webhooks_app.db.tenancy import BACKEND_METHODS, NAMING_METHODS
 from webhooks_app.models import Delivery, Downtime, Endpoint, Event
 from webhooks_app.ops.holds import find_suspended
 from webhooks_app.ops.undelivered import outbox
-from webhooks_app.tenancy import BACKEND_METHODS, NAMING_METHODS
 from webhooks_app.worker import inline
 
 from .page_urls import OVERVIEW

@@ -12,10 +12,10 @@ from tests.conformance.monitoring import Monitor
 from tests.conformance.simulation import SERVER_ERROR
 from tests.support.actions.builders import make_endpoint, make_event
 from webhooks_app import emit
-from webhooks_app.ids import new_id
 from webhooks_app.inbound.processing import claim_events
 from webhooks_app.models import Event, InboundEvent, Job, OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.ops.doctor import flow
+from webhooks_app.runtime.ids import new_id
 from webhooks_app.worker import inline
 from webhooks_app.worker.sweep import run_sweep
 

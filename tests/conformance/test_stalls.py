@@ -16,7 +16,6 @@ from webhooks_app.destinations.broker import refused
 from webhooks_app.destinations.kinds import get_broker
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.extensions import BodyFormat
-from webhooks_app.ids import new_id
 from webhooks_app.inbound.processing import claim_events, extend_claims
 from webhooks_app.models import (
     Delivery,
@@ -30,6 +29,7 @@ from webhooks_app.models import (
 from webhooks_app.ops.alerts import detection
 from webhooks_app.ops.doctor import deliveries, flow
 from webhooks_app.pipeline.sending import in_flight
+from webhooks_app.runtime.ids import new_id
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.store import store_records

@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.clocks import replace_time_function
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import ids
 from webhooks_app.core.ids import attempt_id, parse_id
+from webhooks_app.runtime import ids
 
 # Python 3.12 warns about forking with threads, which other tests may have left running.
 pytestmark = pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")

@@ -5,7 +5,7 @@ from io import BytesIO
 import pytest
 from django.core.handlers.wsgi import LimitedStream
 
-from webhooks_app.request_bodies import buffer_chunked_body
+from webhooks_app.inbound.request_bodies import buffer_chunked_body
 
 BODY = b'{"id": 1}'
 

@@ -11,7 +11,7 @@ from django.db import connection
 
 from tests.support.manual import find_example
 from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
-from webhooks_app import tenancy
+from webhooks_app.db import tenancy
 from webhooks_app.worker import inline
 
 __all__ = ["clock", "receiver", "wait", "wakes"]

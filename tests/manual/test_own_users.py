@@ -11,12 +11,13 @@ from django.test import Client
 from tests.support.api import rows
 from tests.support.api.client import Api
 from tests.support.api.fixtures import api, known_hosts, tenants
-from webhooks_app import endpoints, tenancy
+from webhooks_app import endpoints
 from webhooks_app.core.retries.rate import Rate
+from webhooks_app.db import tenancy
+from webhooks_app.db.tenancy import load_partner_id, resolve_retention_days
 from webhooks_app.destinations.policy import get_endpoint_policy
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import AuditEntry, Tenant
-from webhooks_app.tenancy import load_partner_id, resolve_retention_days
 
 __all__ = ["api", "known_hosts", "tenants"]
 

@@ -24,6 +24,7 @@ from webhooks_app.actions.retention import prune_records, prune_rows, statistics
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.db import pruning_state
 from webhooks_app.db.locks import SWEEP_LOCK
+from webhooks_app.db.tenancy import load_retention
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import (
@@ -49,7 +50,6 @@ from webhooks_app.pipeline.sending import manual
 from webhooks_app.pipeline.sending.in_flight import prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache, post
 from webhooks_app.pipeline.statistics.totals import update_totals
-from webhooks_app.tenancy import load_retention
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.store import store_records
 from webhooks_app.worker import inline

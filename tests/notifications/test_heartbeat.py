@@ -14,13 +14,13 @@ from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app.db import pruning_state
 from webhooks_app.db.transactions import db_now
-from webhooks_app.ids import new_id
 from webhooks_app.models import Job, OutboxEntry
 from webhooks_app.notifications import thread
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.ops import heartbeat
 from webhooks_app.ops.problems import find_problems
 from webhooks_app.pipeline import publisher
+from webhooks_app.runtime.ids import new_id
 from webhooks_app.worker import inline
 from webhooks_app.worker.sweep import run_sweep
 

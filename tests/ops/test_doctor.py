@@ -23,7 +23,6 @@ from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.conf.definition import Settings
 from webhooks_app.db import transactions
-from webhooks_app.ids import new_id
 from webhooks_app.models import (
     EndpointSecret,
     EndpointState,
@@ -36,6 +35,7 @@ from webhooks_app.models import (
 from webhooks_app.net import guard
 from webhooks_app.ops.doctor import Finding, Level, database, environment, flow, run_check, run_diagnostics
 from webhooks_app.pipeline import publisher
+from webhooks_app.runtime.ids import new_id
 
 pytestmark = pytest.mark.django_db
 

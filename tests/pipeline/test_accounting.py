@@ -34,10 +34,10 @@ from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.states import FINAL_STATES
-from webhooks_app.ids import new_id
 from webhooks_app.inbound import webhook_handler
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry, TopicSubscription
 from webhooks_app.pipeline.record import write
+from webhooks_app.runtime.ids import new_id
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.store import store_records
 from webhooks_app.worker import inline

@@ -14,8 +14,8 @@ from tests.support.plans import explained
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries import listing, search
 from webhooks_app.db import keyset
-from webhooks_app.ids import new_id
 from webhooks_app.models import Delivery, Partner, Tenant
+from webhooks_app.runtime.ids import new_id
 
 from .searching import LIST, find
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 from tests.support.plugins.frozen_clock import FrozenClock
 from tests.week.clock import MONOTONIC_START, WeekClock
-from webhooks_app import endpoints, ids
+from webhooks_app import endpoints
 from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.events import emit_many
 from webhooks_app.models import Delivery, EndpointState
@@ -20,6 +20,7 @@ from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.scheduling.scheduler_state import SchedulerState
 from webhooks_app.pipeline.sending.in_flight import prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache
+from webhooks_app.runtime import ids
 from webhooks_app.worker import inline
 from webhooks_app.worker.recorder import Recorder
 

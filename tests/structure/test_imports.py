@@ -103,9 +103,15 @@ def test_public_name_loads(name: str):
     assert getattr(webhooks_app, name) is not None
 
 
-@pytest.mark.parametrize(
-    "name", ["actions", "connect", "destinations", "events", "ids", "signals", "subscribers", "tenancy"]
-)
+def test_root_has_only_public_modules():
+    manual = "".join(page.read_text("utf-8") for page in (ROOT / "docs/reference").glob("*.md"))
+    exporting = {getattr(getattr(webhooks_app, name), "__module__", "") for name in webhooks_app.__all__}
+    discovered = {"webhooks_app.__init__", "webhooks_app.apps", "webhooks_app.tasks"}  # By Django and Celery.
+    modules = {f"webhooks_app.{path.stem}" for path in (ROOT / "webhooks_app").glob("*.py")}
+    assert [name for name in modules - exporting - discovered if name not in manual] == []
+
+
+@pytest.mark.parametrize("name", ["destinations", "endpoints", "events", "signals"])
 def test_module_is_an_attribute_without_an_import(name: str, monkeypatch: pytest.MonkeyPatch):
     module = import_module(f"webhooks_app.{name}")
     monkeypatch.delattr(webhooks_app, name)
@@ -150,10 +156,10 @@ for name in {names}:
         os._exit(0)
     os.wait()
 """
-# The documented modules that are, or have been, available without an import of their own.
+# The documented modules that are available without an import of their own.
 ATTRIBUTES = [
-    *("db.routers", "destinations", "destinations.broker", "destinations.memory", "endpoints", "events"),
-    *("exceptions", "models", "net.replies", "net.streams", "signals"),
+    *("db.routers", "destinations", "destinations.memory", "endpoints", "events"),
+    *("exceptions", "models", "signals"),
 ]
 
 
@@ -163,7 +169,7 @@ def test_documented_modules_are_attributes_without_the_admin():
     assert (done.stdout.split(), done.stderr) == ([], "")
 
 
-@pytest.mark.parametrize("package", ["webhooks_app", "webhooks_app.destinations", "webhooks_app.net"])
+@pytest.mark.parametrize("package", ["webhooks_app", "webhooks_app.destinations"])
 @pytest.mark.parametrize("name", ["nothing", "no.thing", "__main__", "__pycache__", ""])
 def test_package_has_no_other_attributes(package: str, name: str):
     assert not hasattr(import_module(package), name)

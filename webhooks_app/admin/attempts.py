@@ -13,11 +13,11 @@ from ..core.ids import parse_id
 from ..core.text.charsets import convert_to_utf8
 from ..core.text.search import normalize_id, unwrap_ids
 from ..core.text.trimming import trim
+from ..db.tenancy import attach_owner_names
 from ..models import Attempt, Delivery, Endpoint
 from ..pages import texts
 from ..pages.attempts import describe_attempt
 from ..pages.sent_requests import RequestDisplay
-from ..tenancy import attach_owner_names
 from . import display
 from .base import make_recent_filter
 from .columns import text_column, time_column

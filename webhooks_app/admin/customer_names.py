@@ -9,8 +9,8 @@ from django.http import HttpRequest
 
 from ..actions.endpoints.advice import describe_unknown_tenant
 from ..core.text.readable import make_readable
+from ..db.tenancy import find_tenants_by_name, load_tenant_names
 from ..models import Endpoint, Event
-from ..tenancy import find_tenants_by_name, load_tenant_names
 
 MAX_MATCHED_CUSTOMERS: Final = 50
 MAX_SUGGESTED_CUSTOMERS: Final = 3

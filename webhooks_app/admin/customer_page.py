@@ -17,6 +17,7 @@ from .. import conf
 from ..actions.deliveries.missed import MissedEvent, list_missed_events
 from ..core.text.readable import make_readable
 from ..db import transactions
+from ..db.tenancy import load_tenant_names
 from ..exceptions import ActionError
 from ..models import AuditEntry, Endpoint, Tenant
 from ..models.endpoint import FAILING
@@ -29,7 +30,6 @@ from ..pages import texts
 from ..pages.charts import build_chart
 from ..pages.recovery import MissedRow, build_missed_rows, find_history_start
 from ..pages.webhook import OUTCOMES, build_endpoint_rows, get_success_rate, total_undelivered
-from ..tenancy import load_tenant_names
 from .audit import attach_staff_names, describe_action, describe_actor
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .pages import render

@@ -12,7 +12,7 @@ from django.shortcuts import redirect
 from django.utils.http import urlencode
 
 from ..core.text.trimming import trim
-from ..tenancy import find_tenants, load_tenant_names
+from ..db.tenancy import find_tenants, load_tenant_names
 from . import display
 from .base import WebhooksAdmin
 from .pages import render

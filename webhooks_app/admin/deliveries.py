@@ -28,12 +28,12 @@ from ..core.ids import parse_id
 from ..core.states import ERRORS
 from ..core.text.trimming import trim
 from ..db import transactions
+from ..db.tenancy import attach_owner_names
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event
 from ..pages import texts
 from ..pages.deliveries import ERROR_LABELS
 from ..pages.forms import TimestampField, TrimMixin
-from ..tenancy import attach_owner_names
 from . import display
 from .base import get_selected_rows, make_printable, run_for_each, staff_actor
 from .columns import text_column, time_column

@@ -14,6 +14,7 @@ from ..actions.deliveries.periods import Period
 from ..core.matching.subscriptions import matches
 from ..core.states import EVENT_ERASED, EXPIRED, UNDELIVERED_STATES
 from ..db import transactions
+from ..db.tenancy import attach_owner_names
 from ..models import Delivery, Endpoint, Event
 from ..ops.holds import SUSPENDED, is_active
 from ..ops.outages import FailureExplainer
@@ -28,7 +29,6 @@ from ..pages.deliveries import (
     get_event_title,
     summarize_response,
 )
-from ..tenancy import attach_owner_names
 from .base import RecentFilter, get_visible_endpoint, may_read_events
 from .outcomes import EventSummary
 

@@ -14,6 +14,7 @@ from ..actions.access.actor import find_missing_permissions
 from ..actions.access.visible import find_unreadable_responses
 from ..core.errors.causes import get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
+from ..db.tenancy import attach_owner_names
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..ops.outages import FailureExplainer
@@ -24,7 +25,6 @@ from ..pages.delivery_tone import choose_tone
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
 from ..pages.sent_requests import RequestDisplay
 from ..pages.texts import render_time
-from ..tenancy import attach_owner_names
 from . import display
 from .base import get_visible_endpoint, may_read_events, staff_actor
 from .deliveries import RESEND_PERMISSIONS

@@ -21,6 +21,7 @@ from ..actions.endpoints.update import update_endpoint
 from ..core.counts import LowerBound
 from ..core.ids import parse_id
 from ..db import transactions
+from ..db.tenancy import attach_owner_names, build_bulk_suspension_filter, find_tenants
 from ..destinations.kinds import is_signed
 from ..exceptions import ActionError
 from ..models import Endpoint
@@ -32,7 +33,6 @@ from ..pages.endpoint_form.merging import check_revision
 from ..pages.submissions import AlreadySubmitted
 from ..pages.texts import format_number
 from ..pages.webhook import build_endpoint_rows
-from ..tenancy import attach_owner_names, build_bulk_suspension_filter, find_tenants
 from . import display
 from .base import (
     MAX_COUNTED_ROWS,

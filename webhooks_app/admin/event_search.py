@@ -22,8 +22,8 @@ from ..core.ids import parse_id
 from ..core.text.search import has_digit, is_long_prefix, split_words
 from ..core.text.trimming import trim
 from ..db.keyset import InArray
+from ..db.tenancy import find_retention_days, find_tenants
 from ..models import Delivery, Endpoint, Event, OutboxEntry
-from ..tenancy import find_retention_days, find_tenants
 from .base import MAX_COUNTED_ROWS, MAX_SCANNED_ROWS, may_read_events, staff_actor
 
 # The maximum number of tenants that one name can match.

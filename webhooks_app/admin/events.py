@@ -26,10 +26,10 @@ from ..core.text.readable import make_readable
 from ..core.text.trimming import trim
 from ..db import transactions
 from ..db.outbox import is_outbox_available
+from ..db.tenancy import load_tenant_names
 from ..models import Delivery, Endpoint, Event, OutboxEntry
 from ..pages import texts
 from ..pages.deliveries import get_event_title
-from ..tenancy import load_tenant_names
 from . import display, event_search
 from .base import (
     ConditionFilter,

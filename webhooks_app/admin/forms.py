@@ -5,10 +5,10 @@ from typing import Any
 from django import forms
 
 from .. import conf
+from ..db.tenancy import find_tenants, load_tenant_names
 from ..pages.endpoint_form.base import M, Values
 from ..pages.endpoint_form.merging import MergingForm
 from ..pages.forms import TrimMixin
-from ..tenancy import find_tenants, load_tenant_names
 
 # Maximum number of tenants offered for autocompletion. Users can enter any other tenant by ID.
 MAX_SUGGESTED_TENANTS = 500

@@ -10,11 +10,11 @@ from django.urls import URLPattern, path
 
 from ..actions.jobs.broadcast import resume_broadcast
 from ..actions.jobs.job import cancel_job
+from ..db.tenancy import attach_owner_names
 from ..models import Job
 from ..pages import texts
 from ..pages.jobs import build_progress_context
 from ..pages.live import live_view
-from ..tenancy import attach_owner_names
 from . import repairs
 from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
 from .columns import json_column, time_column

@@ -15,6 +15,7 @@ from ..actions.access.actor import find_missing_permissions
 from ..actions.deliveries.outcomes import STAFF_PERMISSIONS, is_fanned_out, list_outcomes
 from ..actions.deliveries.reasons import Outcome, Reason
 from ..core.states import DELIVERED
+from ..db.tenancy import attach_owner_names, load_tenant_names
 from ..exceptions import InvalidRequest
 from ..models import Endpoint, Event
 from ..models.endpoint import mark_namesakes
@@ -31,7 +32,6 @@ from ..pages.deliveries import (
 )
 from ..pages.outcomes import choose_step, describe_reason
 from ..pages.waits import get_late_arrival
-from ..tenancy import attach_owner_names, load_tenant_names
 from . import display
 from .base import staff_actor
 

@@ -8,11 +8,11 @@ from django.http import HttpRequest, HttpResponse
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ, WEBHOOKS_REPLAY
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS
 from ..actions.access.portal_pages import create_link_to_page
+from ..conf.routing import PORTAL, is_included
 from ..exceptions import ActionError, ConfigurationError
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, SectionedForm, Values
 from ..pages.endpoint_form.fields import SelectField
-from ..routing import PORTAL, is_included
 from .base import WebhooksAdmin, staff_actor
 from .customer_names import get_name_or_id, warn_about_unknown_tenant
 from .endpoint_sections import OwnerSection

@@ -27,9 +27,9 @@ from ..actions.jobs.withdraw import (
     start_withdrawal,
 )
 from ..actions.retention.erase_outbox import read_latest_database_time
+from ..db.tenancy import load_tenant_names
 from ..models import Endpoint, Job
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
-from ..tenancy import load_tenant_names
 from . import display
 from .base import WebhooksAdmin, staff_actor
 from .forms import TenantInput

@@ -16,6 +16,7 @@ from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import FixedBy
 from ..core.text.readable import make_readable
 from ..core.text.untrusted import escape_unprintable
+from ..db.tenancy import attach_owner_names
 from ..db.transactions import db_now
 from ..models import Endpoint
 from ..ops.report import PERIODS, Report, build_report, list_recent_undelivered
@@ -32,7 +33,6 @@ from ..pages.webhook import (
     get_waiting_reason,
     summarize_configuration,
 )
-from ..tenancy import attach_owner_names
 from . import display
 from .base import staff_actor
 from .deliveries import RESEND_PERMISSIONS

@@ -53,8 +53,8 @@ from ..exceptions import (
     PermissionDenied,
     TooManyRequests,
 )
-from ..ids import new_lease_token
 from ..models import Endpoint, EndpointState
+from ..runtime.ids import new_lease_token
 from ..scrubbing import protect_error_reports
 from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint
 

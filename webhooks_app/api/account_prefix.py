@@ -12,13 +12,14 @@ from django.core.exceptions import ValidationError
 from django.http import Http404
 from rest_framework.request import Request
 
-from .. import conf, routing
+from .. import conf
 from ..actions.access.actor import Actor
+from ..conf import routing
 from ..core.prefixes import exclude_versions, find_account_arguments
 from ..db.callbacks import savepoint_if_atomic
+from ..db.tenancy import load_partner_id
 from ..exceptions import InvalidRequest
 from ..models import Endpoint, Partner, Tenant
-from ..tenancy import load_partner_id
 from .exceptions import MAX_ERRORS
 
 # A function that only formats an ID has a result for these, even if the app has stored no account yet.

@@ -16,7 +16,7 @@ from rest_framework.request import Request
 from ..actions.access.actor import Actor, staff_actor
 from ..actions.access.api_keys import authenticate
 from ..actions.access.callers import resolve_actor
-from ..routing import is_foreign_prefix
+from ..conf.routing import is_foreign_prefix
 from .admin_sites import has_admin_access
 from .exceptions import ApiError
 

@@ -19,9 +19,9 @@ from rest_framework.settings import api_settings
 from rest_framework.views import set_rollback
 
 from .. import conf, exceptions
+from ..conf.routing import reverse_url
 from ..core.text.untrusted import escape_unprintable, sanitize_name
 from ..db.transactions import close_if_broken, is_transient_error
-from ..routing import reverse_url
 from .errors import ERROR_CATALOG
 
 logger = logging.getLogger("webhooks_app.api")

@@ -21,6 +21,7 @@ from ..actions.access.quotas import Quota, charge
 from ..actions.deliveries.event_scope import get_creator_key, select_displaced
 from ..core.ids import IdError, alternate_event_id, tenant_event_id
 from ..core.matching.subscriptions import EventAttributes
+from ..db.tenancy import load_partner_id, load_partner_ids
 from ..db.transactions import open_cursor
 from ..events import EventRef, prepare_many, record_drafts
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
@@ -28,7 +29,6 @@ from ..models import OutboxEntry
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.quotas import ROW_BYTES
 from ..pipeline.fan_out.match import read_subscribers
-from ..tenancy import load_partner_id, load_partner_ids
 from .legacy_event_ids import find_legacy_ids
 
 # An event's labels are its type, identity, sequence owner, subject and channels. This is the number of rows

@@ -9,7 +9,7 @@ from rest_framework.parsers import BaseParser
 from rest_framework.request import Request
 
 from ..core.json.strict_json import PayloadError, loads
-from ..request_bodies import buffer_chunked_body
+from ..inbound.request_bodies import buffer_chunked_body
 from .exceptions import ApiError
 
 MEDIA_TYPE: Final = "application/json"

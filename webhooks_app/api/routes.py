@@ -5,7 +5,7 @@ from typing import Final
 
 from django.urls import URLPattern, re_path
 
-from ..routing import View, pass_own_arguments, route
+from ..conf.routing import View, pass_own_arguments, route
 
 # The first matching path is used. `api/urls.py` has the view for each name.
 ROUTES_BY_NAME: Final = {

@@ -16,8 +16,8 @@ from django.http import HttpRequest, QueryDict
 from django.urls import resolve
 from rest_framework.response import Response
 
+from ..conf.routing import reverse_url
 from ..models import IdempotencyRecord
-from ..routing import reverse_url
 from .exceptions import MEDIA_TYPE
 from .renderers import ApiRenderer
 from .schema import REPLAYED_HEADER, Operation

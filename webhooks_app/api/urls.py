@@ -6,7 +6,7 @@ from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_safe
 from rest_framework.routers import SimpleRouter
 
-from ..routing import View, reverse_url
+from ..conf.routing import View, reverse_url
 from .routes import ROUTES_BY_ALIAS, build_patterns
 from .views.audit import AuditViewSet
 from .views.base import RouteNotFound

@@ -40,7 +40,7 @@ def check_dotted_paths(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_tenancy(settings: conf.Settings) -> Iterator[CheckMessage]:
     if settings.TENANCY is None:
         return
-    from ..tenancy import BACKEND_METHODS, NAMING_METHODS, provides_only_names
+    from ..db.tenancy import BACKEND_METHODS, NAMING_METHODS, provides_only_names
 
     error = _find_import_error(settings.TENANCY, ())
     if not error and not provides_only_names(settings.TENANCY):

@@ -9,8 +9,8 @@ from django.urls import URLResolver, get_resolver
 from django.utils.regex_helper import normalize
 
 from .. import conf
+from ..conf.routing import API, PORTAL, find_argument_names
 from ..core.prefixes import exclude_versions
-from ..routing import API, PORTAL, find_argument_names
 from .messages import build_message
 
 _SUBJECTS: Final = {API: "The REST API", PORTAL: "The portal"}

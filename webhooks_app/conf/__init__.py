@@ -3,6 +3,8 @@
 The dict is parsed once, and again when a test overrides it. Reading a setting whose value cannot be parsed
 raises an error, so a mistake fails only the code that uses it, and no default takes its place. Other
 mistakes, such as an unknown database alias, are reported by the system checks.
+
+`routing` and `site_urls` build URLs from the project's URLconf and settings.
 """
 
 import difflib

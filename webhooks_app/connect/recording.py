@@ -24,9 +24,9 @@ from ..conf import InvalidSetting, current, require_valid
 from ..core.json.numbers import loads_exact
 from ..db.routers import SUPPORTED_VENDORS
 from ..events import record_drafts
-from ..ids import new_id
 from ..pipeline.emitting.emit import Draft, replace_data, serialize
 from ..pipeline.emitting.sequences import base_model
+from ..runtime.ids import new_id
 from .announcements import log_deleted_event
 from .attributes import NO_ATTRIBUTES, Attributes, capture_attributes
 from .bindings import CREATED, DELETED, UPDATED, Binding

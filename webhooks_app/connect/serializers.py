@@ -19,8 +19,8 @@ from django.urls import is_valid_path
 from django.utils.functional import Promise
 
 from .. import conf
+from ..conf.site_urls import build_site_url, get_missing_prefix
 from ..core.json.structures import is_structure
-from ..site_urls import build_site_url, get_missing_prefix
 
 SerializerContext = Mapping[str, Any] | Callable[[Any], Mapping[str, Any]]
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})

@@ -17,8 +17,8 @@ from ..core.matching.debounce import get_row_key
 from ..db.broken_transactions import require_intact_transaction
 from ..db.routers import read_from
 from ..exceptions import InvalidEvent
-from ..ids import new_id
 from ..pipeline.emitting.emit import Draft, serialize, to_json_value
+from ..runtime.ids import new_id
 from ..subscribers import is_draft_subscribed
 from .arguments import prepare_draft
 from .attributes import Attributes

@@ -1,6 +1,6 @@
 """Public IDs: a prefix, an underscore and 128 bits as 26 Crockford base32 characters, as in a ULID.
 
-These functions are deterministic. `webhooks_app.ids` generates new IDs from the clock and random bytes.
+These functions are deterministic. `runtime.ids` generates new IDs from the clock and random bytes.
 """
 
 import hashlib

@@ -9,6 +9,8 @@ from django.urls import NoReverseMatch, get_script_prefix
 from django.utils.module_loading import import_string
 
 from ..conf import Settings, current
+from ..conf.routing import reverse_url
+from ..conf.site_urls import build_site_url
 from ..core.events.payload import Rules, apply_rules, withhold_after_conversion
 from ..core.events.personal import read_personal_fields, remove_personal_fields
 from ..core.events.redaction import select_rules
@@ -23,8 +25,6 @@ from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
 from ..db.callbacks import savepoint_if_atomic
 from ..db.reconnect import close_broken_connections
 from ..event_types import get_event_type
-from ..routing import reverse_url
-from ..site_urls import build_site_url
 from .encryption import get_fingerprints
 from .extensions import fail, get_format, isolate_errors
 

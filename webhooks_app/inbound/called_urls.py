@@ -7,7 +7,7 @@ from django.core.exceptions import DisallowedHost
 from django.http import HttpRequest
 from django.http.request import split_domain_port, validate_host
 
-from ..site_urls import build_site_url
+from ..conf.site_urls import build_site_url
 
 
 def get_public_url(request: HttpRequest) -> str:

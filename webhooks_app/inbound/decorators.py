@@ -19,8 +19,8 @@ from ..conf import current
 from ..core.batches import list_received_events
 from ..core.proofs.verification import SCHEMES, STANDARD, Received, VerificationError, check_keys
 from ..models import ReceivedEvent
-from ..request_bodies import buffer_chunked_body
 from .lost_writes import WriteWatch
+from .request_bodies import buffer_chunked_body
 from .verification import verify
 from .view_names import SourceName, build_default_name, build_explicit_name, get_view_instance
 

@@ -15,9 +15,9 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 from ..conf import current
 from ..core.providers import RequestRejected
 from ..core.secrets.inbound import ProviderAccount
-from ..request_bodies import buffer_chunked_body
 from .called_urls import get_public_url, list_other_urls
 from .rejections import log_rejection
+from .request_bodies import buffer_chunked_body
 
 # The providers and the models are imported on first use, because every management command loads the URLconf.
 if TYPE_CHECKING:

@@ -15,10 +15,10 @@ from ..conf import current
 from ..core.errors.causes import Cause
 from ..core.monitoring.overloaded_hosts import MIN_AFFECTED_TENANTS
 from ..db import transactions
+from ..db.tenancy import attach_owner_names
 from ..models import Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED
 from ..pipeline.statistics.totals import get_combined_statistics
-from ..tenancy import attach_owner_names
 from .doctor import run_check
 from .doctor.deliveries import describe_stalls
 from .doctor.finding import Finding, Level, ok, warning

@@ -8,9 +8,9 @@ from django.urls import NoReverseMatch
 
 from .. import conf
 from ..actions.endpoints.keys import get_current_schemes
+from ..conf.routing import get_url_arguments, load_url_arguments, reverse_url, use_url_language
+from ..conf.site_urls import build_site_url
 from ..models import Endpoint
-from ..routing import get_url_arguments, load_url_arguments, reverse_url, use_url_language
-from ..site_urls import build_site_url
 
 _EXTENSIONS: Final = {"Python": "py", "curl": "sh"}
 

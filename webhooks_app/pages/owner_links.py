@@ -3,9 +3,9 @@
 import logging
 
 from ..conf import current
+from ..conf.routing import find_portal_path
+from ..conf.site_urls import build_site_url, get_site_path
 from ..models import Endpoint
-from ..routing import find_portal_path
-from ..site_urls import build_site_url, get_site_path
 
 logger = logging.getLogger("webhooks_app.alerts")
 

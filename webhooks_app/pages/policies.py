@@ -9,7 +9,7 @@ from django.utils.translation import gettext, ngettext
 from .. import conf
 from ..core.retries.policies import DAY, Policy
 from ..core.retries.retry_plan import plan_retries
-from ..tenancy import load_retention
+from ..db.tenancy import load_retention
 
 # A duration is rounded to a larger unit only if that changes it by at most this fraction.
 _MAX_ROUNDING_ERROR: Final = 0.1

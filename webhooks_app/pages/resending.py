@@ -12,10 +12,10 @@ from ..actions.access.visible import get_forbidden_types
 from ..actions.deliveries.attempt import check_event_sendable, is_gap_notice
 from ..actions.deliveries.replay import SkippedEvent
 from ..core.states import EVENT_CANCELLED, SUPERSEDED
+from ..db.tenancy import check_not_suspended
 from ..exceptions import Conflict
 from ..models import Delivery
 from ..ops.holds import DISABLED
-from ..tenancy import check_not_suspended
 from .deliveries import STATUS_LABELS, WITHDRAWAL_LABELS
 from .readiness import explain_tenancy_errors
 

@@ -19,8 +19,8 @@ from ..core.counts import get_count_suffix, is_uncounted
 from ..core.json.numbers import ExactEncoder, loads_exact
 from ..core.text.readable import make_block_readable, make_readable
 from ..core.text.texts import Text, TimeText
+from ..db.tenancy import load_tenant_names
 from ..models import Endpoint
-from ..tenancy import load_tenant_names
 
 EMPTY_VALUE = "-"
 ID_SUFFIX_LENGTH = 5

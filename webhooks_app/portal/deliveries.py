@@ -32,6 +32,7 @@ from ..actions.deliveries.listing import DeliverySelection
 from ..actions.deliveries.replay import replay
 from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.endpoints.secret_hints import list_secret_hints
+from ..conf.routing import reverse_url
 from ..core.errors.causes import get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
@@ -57,7 +58,6 @@ from ..pages.live import live_view, watch_delivery, watch_endpoints
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
 from ..pages.sent_requests import RequestDisplay
 from ..pages.submissions import AlreadySubmitted
-from ..routing import reverse_url
 from .delivery_filters import DeliveryFilterForm
 from .idempotency import submit_once
 from .page import customer_view, render

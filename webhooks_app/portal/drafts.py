@@ -10,10 +10,10 @@ from django.contrib.auth.views import redirect_to_login
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.views.decorators.csrf import csrf_protect
 
+from ..conf.routing import reverse_url
 from ..pages.endpoint_form.form import SWITCH_PARAMETER
 from ..pages.endpoint_form.merging import FINGERPRINTS_FIELD
 from ..pages.endpoint_form.secrets import remove_secrets
-from ..routing import reverse_url
 from . import embedding, form_marks, link_drafts
 from .destination_types import TYPE_FIELD
 from .duplicates import ORIGINAL_FIELD

@@ -18,8 +18,8 @@ from django.utils.translation import get_supported_language_variant, override
 
 from ..actions.access.actor import Actor
 from ..actions.access.portal_links import SESSION_COOKIE, find_session_link, get_session_actor
+from ..conf.routing import is_foreign_prefix, reverse_url
 from ..pages.live import REFRESH_HEADER
-from ..routing import is_foreign_prefix, reverse_url
 from .visit import Account, get_visit
 
 COOKIE: Final = SESSION_COOKIE

@@ -10,6 +10,7 @@ from django.utils.translation import get_language
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, get_offered_types, visible_endpoints
 from ..actions.deliveries.attempt import send_test
+from ..conf.routing import reverse_url
 from ..core.matching.subscriptions import find_uncovered_patterns
 from ..core.text.trimming import trim
 from ..destinations.kinds import HTTPS
@@ -19,7 +20,6 @@ from ..pages import texts
 from ..pages.endpoint_form.events import MIN_TYPES_FOR_SEARCH
 from ..pages.event_catalog import group_event_types, search_event_types
 from ..pages.event_document import FILE_NAME, GENERATORS, render_event_document
-from ..routing import reverse_url
 from .guide import MAX_ENDPOINTS_LISTED
 from .page import customer_view, render
 

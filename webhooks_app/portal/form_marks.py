@@ -20,7 +20,7 @@ from django.urls import get_script_prefix, is_valid_path
 from django.utils.crypto import constant_time_compare, salted_hmac
 
 from ..actions.access.actor import Actor
-from ..routing import PORTAL, use_url_language
+from ..conf.routing import PORTAL, use_url_language
 from . import embedding
 from .visit import Account, get_account, get_visit
 

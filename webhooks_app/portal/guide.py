@@ -12,6 +12,7 @@ from ..actions.access.visible import get_endpoint_without_state, visible_endpoin
 from ..core.formats.chat import CHAT_FORMATS
 from ..core.retries.policies import DAY
 from ..core.signing.keys import SECRET
+from ..db.tenancy import load_retention
 from ..destinations.extensions import get_schemes
 from ..destinations.kinds import HTTPS
 from ..exceptions import NotFound
@@ -20,7 +21,6 @@ from ..models.endpoint import mark_namesakes
 from ..pages import texts
 from ..pages.response_rules import list_response_rules
 from ..pages.verification import build_samples
-from ..tenancy import load_retention
 from .page import customer_view, portal_view, render
 
 MAX_ENDPOINTS_LISTED: Final = 50

@@ -22,8 +22,8 @@ from ..actions.access.actor import Actor
 from ..actions.access.callers import resolve_actor
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, redeem_link
 from ..actions.access.portal_pages import resolve_page
+from ..conf.routing import is_foreign_prefix, reverse_url
 from ..core.validation import InvalidValue
-from ..routing import is_foreign_prefix, reverse_url
 from . import embedding, link_drafts
 from .headers import add_security_headers
 from .page import portal_view, render_cookie_missing, render_session_expired

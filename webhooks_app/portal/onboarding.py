@@ -18,6 +18,7 @@ from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secret_hints import list_secret_hints
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.endpoints.url_verification import is_unverified
+from ..conf.routing import reverse_url
 from ..core.errors.causes import Cause
 from ..core.formats.chat import CHAT_FORMATS
 from ..destinations.kinds import is_signed
@@ -30,7 +31,6 @@ from ..pages.readiness import get_page_status, is_ready
 from ..pages.submissions import FIELD_NAME, AlreadySubmitted, create_token
 from ..pages.verification import build_samples
 from ..pages.webhook import get_waiting_reason
-from ..routing import reverse_url
 from .duplicates import ORIGINAL_FIELD, find_restrictions
 from .endpoint_header import load_endpoint_account
 from .errors import describe_error

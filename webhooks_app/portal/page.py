@@ -31,7 +31,9 @@ from ..actions.access.actor import (
     require,
 )
 from ..actions.access.callers import count_requests, resolve_actor
+from ..conf.routing import get_url_arguments, reverse_url, use_url_language
 from ..core.text.readable import make_readable
+from ..db.tenancy import find_retention_days, is_tenancy_backend_error, load_tenant_names
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_sweep, format_worker_hint
@@ -39,8 +41,6 @@ from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.submissions import AlreadySubmitted, create_token
 from ..pages.texts import isolate_bidi
-from ..routing import get_url_arguments, reverse_url, use_url_language
-from ..tenancy import find_retention_days, is_tenancy_backend_error, load_tenant_names
 from . import embedding, form_marks, link_drafts
 from .drafts import (
     encode_rejected_form,

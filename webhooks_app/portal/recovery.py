@@ -15,6 +15,7 @@ from ..actions.deliveries.missed import list_missed_events
 from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
 from ..actions.jobs.recover import count_recoverable
+from ..conf.routing import reverse_url
 from ..core.counts import LowerBound
 from ..exceptions import ActionError
 from ..models import Job
@@ -29,7 +30,6 @@ from ..pages.recovery import (
     list_recovery_presets,
     start_recovery,
 )
-from ..routing import reverse_url
 from .drafts import pop_draft
 from .endpoint_header import build_header_context, load_endpoint_account
 from .errors import describe_error

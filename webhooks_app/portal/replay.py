@@ -15,6 +15,7 @@ from ..actions.access.visible import get_endpoint, get_event, get_readable_types
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
 from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..actions.deliveries.send_event import send_event
+from ..conf.routing import reverse_url
 from ..core.ids import parse_delivery_id
 from ..core.text.texts import translatable
 from ..exceptions import ActionError, Conflict, InvalidRequest
@@ -24,7 +25,6 @@ from ..pages.deliveries import STATUS_LABELS
 from ..pages.forms import add_action_errors
 from ..pages.periods import REPLAY_STATUS_CHOICES, ReplayForm, get_replay_arguments
 from ..pages.resending import describe_skipped
-from ..routing import reverse_url
 from .drafts import pop_draft
 from .errors import describe_error
 from .idempotency import submit_once

@@ -1,6 +1,6 @@
 """The portal's URLconf. Use `path("webhooks/portal/", include("webhooks_app.portal.urls"))`."""
 
-from ..routing import route
+from ..conf.routing import route
 from . import consumer, deliveries, event_types, guide, links, onboarding, recovery, replay, webhooks
 
 __all__ = ["app_name", "urlpatterns"]

@@ -12,7 +12,7 @@ from django.urls import get_script_prefix, resolve
 
 from ..actions.access.actor import Actor
 from ..actions.access.callers import resolve_actor
-from ..routing import API, reverse_url, use_url_language
+from ..conf.routing import API, reverse_url, use_url_language
 
 _ATTRIBUTE = "_webhooks_visit"
 

@@ -19,6 +19,7 @@ from ..actions.endpoints.lifecycle import delete_endpoint, disable, dismiss_miss
 from ..actions.endpoints.secret_hints import list_secret_hints
 from ..actions.endpoints.update import update_endpoint
 from ..actions.endpoints.url_verification import is_unverified
+from ..conf.routing import reverse_url
 from ..core.ids import parse_id
 from ..exceptions import ActionError, NotFound
 from ..models import Endpoint
@@ -38,7 +39,6 @@ from ..pages.webhook import (
     get_waiting_reason,
     summarize_configuration,
 )
-from ..routing import reverse_url
 from .deliveries import render_list
 from .delivery_filters import DeliveryFilterForm
 from .endpoint_header import build_header_context, load_endpoint_account

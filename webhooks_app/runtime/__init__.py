@@ -7,4 +7,6 @@ share with its parent in one of these thread-safe classes, each of which is empt
 - `ExpiringCache` holds a limited number of values, each for a limited time.
 - `SharedLookups` lets concurrent callers share one slow lookup, and limits how long each of them waits.
 - `LogLimiter` holds the messages that were logged recently and must not be repeated yet.
+
+`ids` generates new IDs, which needs such state.
 """

@@ -9,8 +9,8 @@ from django.utils.http import urlencode
 from django.utils.translation import gettext
 
 from .. import conf
+from ..conf.routing import reverse_url
 from ..models import Endpoint
-from ..routing import reverse_url
 
 if TYPE_CHECKING:
     from ..pages.advice import FieldLink

@@ -16,13 +16,13 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import gettext
 
+from ..conf.routing import reverse_url
 from ..core.errors.causes import explain_failure
 from ..core.monitoring.histogram import round_estimate
 from ..core.states import AttemptResult
 from ..core.text.readable import make_readable
 from ..core.text.untrusted import escape_unprintable
 from ..models import Delivery, Endpoint, Job
-from ..routing import reverse_url
 
 if TYPE_CHECKING:
     from ..ops.overview import EndpointSummary

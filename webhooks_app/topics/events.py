@@ -19,12 +19,12 @@ from ..core.ids import topic_event_id
 from ..core.json.strict_json import encode_unchecked, loads
 from ..core.text.times import parse_time
 from ..core.validation import InvalidValue
+from ..db.tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from ..event_types import get_event_type
 from ..events import prepare_many
 from ..models import TopicSubscription
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.validation import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH
-from ..tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from .base import Record
 
 # An event's retention period normally starts at the record's own time. If the record is so old that less than

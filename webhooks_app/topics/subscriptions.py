@@ -25,8 +25,8 @@ from ..core.matching.subscriptions import EVENT_TYPE, RESERVED_TYPE_PREFIX
 from ..core.validation import InvalidValue
 from ..db import transactions
 from ..exceptions import PermissionDenied
-from ..ids import new_id
 from ..models import TopicSubscription
+from ..runtime.ids import new_id
 from .base import EARLIEST, LATEST
 from .kinds import check_topic
 from .stalls import forget_stall

@@ -5,6 +5,7 @@ from collections.abc import Collection
 
 from ..conf import current, require_valid
 from ..db.outbox import skip_if_unavailable
+from ..db.tenancy import has_tenancy_backend
 from ..db.transactions import db_now
 from ..destinations.base import run_steps
 from ..inbound.processing import process_due
@@ -19,7 +20,6 @@ from ..pipeline.sending.in_flight import prepare_sending
 from ..pipeline.sending.send import ConfigCache, post
 from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
-from ..tenancy import has_tenancy_backend
 from . import jobs
 
 REQUEST_SLOTS = 1_000

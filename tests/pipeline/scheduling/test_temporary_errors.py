@@ -16,8 +16,9 @@ from tests.support.pipeline.driving import ALIAS, committed_in_both, waiting
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.pipeline.receiver import Receiver, reply
-from webhooks_app import endpoints, tenancy
+from webhooks_app import endpoints
 from webhooks_app.actions.retention.prune import prune
+from webhooks_app.db import tenancy
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.scheduling import backoff

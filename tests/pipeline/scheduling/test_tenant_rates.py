@@ -13,9 +13,10 @@ from tests.support.api import rows
 from tests.support.api.fixtures import api, known_hosts, tenants
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.tenancy import Host
-from webhooks_app import conf, endpoints, tenancy
+from webhooks_app import conf, endpoints
 from webhooks_app.checks.integrations import check_tenancy
 from webhooks_app.core.retries.rate import Rate
+from webhooks_app.db import tenancy
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Attempt, Tenant
 from webhooks_app.ops.doctor.deliveries import check_deliveries

@@ -13,8 +13,8 @@ from tests.support.waiting import wait_for
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor, operator
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.core.states import DELIVERED, PENDING
-from webhooks_app.ids import new_id, new_lease_token
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, OutboxEntry
+from webhooks_app.runtime.ids import new_id, new_lease_token
 
 URL = "https://hooks.customer.com/in"
 OPERATOR = operator("command", "test")

@@ -10,8 +10,8 @@ from django.db.models import F
 from django.utils import timezone
 
 from tests.support.actions.builders import URL, make_endpoint
-from webhooks_app.ids import new_id
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Downtime, Endpoint, Event, OutboxEntry
+from webhooks_app.runtime.ids import new_id
 
 SPAN = timedelta(days=4)
 TENANTS = ("a", "b", "c")

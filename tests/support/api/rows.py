@@ -10,8 +10,8 @@ from django.db import connection
 
 from webhooks_app.actions.access.actor import Actor, operator
 from webhooks_app.actions.endpoints.register import register_endpoint
-from webhooks_app.ids import new_id
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, Job, TopicSubscription
+from webhooks_app.runtime.ids import new_id
 
 NOW = datetime(2026, 10, 1, 12, 0, 0, 123_000, tzinfo=UTC)
 OPERATOR: Actor = operator("command", "tests")

@@ -6,8 +6,8 @@ from typing import Any
 
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.register import RegistrationResult, register_endpoint
-from webhooks_app.ids import new_id, new_lease_token
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, InboundEvent, OutboxEntry
+from webhooks_app.runtime.ids import new_id, new_lease_token
 
 NOW = datetime(2026, 10, 1, 12, 0, tzinfo=UTC)
 OPERATOR = operator("command", "tests")

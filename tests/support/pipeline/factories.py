@@ -7,8 +7,8 @@ from factory.django import DjangoModelFactory
 
 from webhooks_app.destinations.encryption import encrypt_secret
 from webhooks_app.events import EventRef, emit_many
-from webhooks_app.ids import new_id
 from webhooks_app.models import Endpoint, EndpointSecret, EndpointState, Partner, Tenant
+from webhooks_app.runtime.ids import new_id
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwMfKQ9r8GKYo="
 OLD_SECRET = "whsec_b2xkIHNlY3JldCBvZiB0aGUgdGVzdHMsIDMyIGJ5dGU="

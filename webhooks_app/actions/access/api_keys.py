@@ -16,8 +16,8 @@ from ... import conf
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...db.callbacks import savepoint_if_atomic
-from ...ids import new_id
 from ...models import ApiKey, AuditEntry
+from ...runtime.ids import new_id
 from ..endpoints import fields
 from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector
 from ..endpoints.trimming import log_padded_id

@@ -11,7 +11,6 @@ from django.db import transaction
 
 from ... import conf
 from ...db import transactions
-from ...ids import new_id
 from ...models import (
     ApiKey,
     AuditEntry,
@@ -24,6 +23,7 @@ from ...models import (
     TopicSubscription,
 )
 from ...pipeline.emitting.quotas import ROW_BYTES
+from ...runtime.ids import new_id
 from .actor import Actor
 from .quotas import charge
 from .visible import not_found, visible_endpoints

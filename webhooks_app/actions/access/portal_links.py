@@ -29,8 +29,8 @@ from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...exceptions import NotFound
-from ...ids import new_id
 from ...models import ApiKey, AuditEntry
+from ...runtime.ids import new_id
 from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..endpoints.owner import resolve_owner
 from ..endpoints.trimming import log_padded_id

@@ -9,11 +9,11 @@ from django.http import HttpRequest
 from django.urls import Resolver404, resolve
 
 from ... import conf
+from ...conf.routing import find_portal_path
+from ...conf.site_urls import build_site_url, get_missing_prefix
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...exceptions import InvalidRequest
-from ...routing import find_portal_path
-from ...site_urls import build_site_url, get_missing_prefix
 from ..endpoints.fields import ErrorCollector
 from .actor import Actor
 from .portal_links import Link, create_link

@@ -14,11 +14,11 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from ... import conf
 from ...core.ids import EVENT_ID, parse_delivery_id, parse_id
 from ...core.states import PENDING
+from ...db.tenancy import load_tenant_ids
 from ...event_types import EventType, event_types, get_required_permissions
 from ...event_types.connected import list_offered_types
 from ...exceptions import NotFound, PermissionDenied
 from ...models import ApiKey, Attempt, AuditEntry, Delivery, Endpoint, Event, Job
-from ...tenancy import load_tenant_ids
 from .actor import VIEW_EVENT, Actor, find_missing_permissions, require_django_permissions
 
 Row = TypeVar("Row", Endpoint, Event, Delivery, Attempt, Job, ApiKey)

@@ -14,6 +14,7 @@ from ...core.formats import Content, Event
 from ...core.formats.chat import CHAT_FORMATS
 from ...core.pull import QUEUED
 from ...db import transactions
+from ...db.tenancy import check_not_suspended
 from ...destinations import batches
 from ...destinations.base import Message, SentRequest
 from ...destinations.config import EndpointConfig, load_configs
@@ -21,14 +22,13 @@ from ...destinations.payload import get_pinned_version, render_content
 from ...event_types import EventType, add_schema_version, get_event_type
 from ...event_types.published import find_valid_example
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
-from ...ids import new_id, new_lease_token
 from ...models import Attempt, Delivery, Endpoint, EndpointState
 from ...net.local_faults import has_green_sockets
 from ...pipeline.record.attempts import TRUNCATED_BODY_BYTES
 from ...pipeline.reporting.operational_events import build_operational_body
 from ...pipeline.sending import manual
 from ...pipeline.sending.manual import MAX_MANUAL_TIMEOUT_SECONDS
-from ...tenancy import check_not_suspended
+from ...runtime.ids import new_id, new_lease_token
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import check_quota, limit_slow_operation

@@ -21,10 +21,10 @@ from ...core.matching.subscriptions import (
     is_subscribed,
 )
 from ...db.channels import has_any_channel
+from ...db.tenancy import Retention, load_retention
 from ...models import Endpoint, Event
 from ...pipeline.events.filters import load_filter
 from ...pipeline.events.subscriptions import build_subscription
-from ...tenancy import Retention, load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
 from .filtering import evaluate_filter

@@ -13,11 +13,11 @@ from ...core.matching.channels import split_channels
 from ...core.matching.debounce import get_scope_key
 from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...core.states import PENDING
+from ...db.tenancy import load_partner_id
 from ...exceptions import PermissionDenied
 from ...models import Delivery, Endpoint, Event, OutboxEntry
 from ...pipeline.emitting.emit import Draft
 from ...pipeline.events.subscriptions import build_subscription
-from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..access.visible import visible_endpoints
 

@@ -26,9 +26,9 @@ from ...core.states import (
 )
 from ...db import transactions
 from ...db.keyset import build_range_filter
+from ...db.tenancy import load_retention
 from ...exceptions import InvalidRequest
 from ...models import Delivery, Endpoint, Event
-from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint_without_state

@@ -11,11 +11,11 @@ from ... import conf
 from ...core.ids import EVENT_ID, parse_id
 from ...core.text.search import list_id_spellings, split_words, unwrap_ids
 from ...db.outbox import is_outbox_searchable, skip_if_unavailable
+from ...db.tenancy import load_partner_id, load_partner_ids, tolerate_tenancy_errors
 from ...db.transactions import open_cursor
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
 from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
-from ...tenancy import load_partner_id, load_partner_ids, tolerate_tenancy_errors
 from ..access.actor import VIEW_EVENT, Actor, find_missing_permissions
 from ..access.visible import (
     get_event,

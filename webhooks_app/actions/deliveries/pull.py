@@ -10,6 +10,7 @@ from ... import conf
 from ...core.ids import parse_delivery_id
 from ...core.pull import DEFAULT_LIMIT, MAX_LIMIT
 from ...db.batching import enable_prepared_statements
+from ...db.tenancy import load_partner_id
 from ...db.transactions import open_cursor, run_transaction
 from ...exceptions import ActionError, Conflict, InvalidRequest
 from ...models import Endpoint, Event
@@ -23,7 +24,6 @@ from ...pipeline.record.endpoints import Recorded
 from ...pipeline.reporting import announce
 from ...pipeline.scheduling.admission import EndpointSnapshot
 from ...pipeline.work import Lease
-from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..access.audit import lock_state
 from ..access.visible import not_found

@@ -15,9 +15,9 @@ from ... import conf
 from ...core.filters.reasons import UnmetCondition
 from ...db import transactions
 from ...db.outbox import is_outbox_searchable
+from ...db.tenancy import MIN_RETENTION, Retention, load_retention
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.events.filters import FilterInput
-from ...tenancy import MIN_RETENTION, Retention, load_retention
 from ..access.actor import Actor
 from .eligible import EligibleEvents, has_payload
 from .filtering import PayloadsUnavailable, explain_rejection, is_field_altered, load_filter_inputs

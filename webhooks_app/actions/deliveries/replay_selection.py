@@ -15,9 +15,9 @@ from ...core.states import PENDING, UNDELIVERED_STATES, WITHDRAWAL_REASONS
 from ...core.text.texts import translatable
 from ...db.transactions import db_now
 from ...exceptions import InvalidRequest
-from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
 from ...pipeline.events.copies import build_copy
+from ...runtime.ids import new_id
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, has_payload
 from .periods import Period

@@ -17,6 +17,7 @@ from ...core.signing import Key
 from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
 from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
+from ...db.tenancy import find_tenant_rate, get_tenancy_backend
 from ...destinations.encryption import decrypt_credential
 from ...destinations.kinds import get_broker
 from ...destinations.policy import get_endpoint_policy
@@ -24,7 +25,6 @@ from ...event_types import event_types, is_retired, list_active_types, match_eve
 from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
 from ...pipeline.scheduling.limits import get_shared_limits
-from ...tenancy import find_tenant_rate, get_tenancy_backend
 from .chat import get_chat_warnings, has_default_rate
 from .fields import clean_policy, clean_policy_overrides
 from .filter_advice import RELEVANT_FIELDS, get_filter_warnings

@@ -18,9 +18,9 @@ from ...core.retries.pacing import INITIAL_CONCURRENCY
 from ...core.retries.retry import add_hold_span
 from ...core.states import DEAD_LETTERED
 from ...db import transactions
+from ...db.tenancy import load_partner_id
 from ...exceptions import InvalidRequest, NotFound
 from ...models import Downtime, Endpoint, EndpointSecret, EndpointState, Event
-from ...tenancy import load_partner_id
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.audit import Check, locked_endpoint

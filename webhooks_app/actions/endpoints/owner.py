@@ -12,10 +12,10 @@ from django.db.models.lookups import Exact
 
 from ... import conf
 from ...core.validation import InvalidValue
+from ...db.tenancy import load_partner_id
 from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict, InvalidRequest, NotFound
 from ...models import Delivery, Endpoint, Event
-from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..access.audit import lock_endpoint_limit
 from ..deliveries.cancel import select_pending

@@ -8,9 +8,9 @@ from typing import Any, Final
 from ... import conf
 from ...core.validation import InvalidValue
 from ...db import transactions
+from ...db.tenancy import load_partner_id
 from ...exceptions import Conflict, PermissionDenied
 from ...models import Endpoint
-from ...tenancy import load_partner_id
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.audit import locked_endpoint

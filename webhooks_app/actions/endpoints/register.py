@@ -16,9 +16,9 @@ from ...core.validation import InvalidValue
 from ...db import transactions
 from ...destinations.kinds import get_destination_type
 from ...exceptions import LimitReached
-from ...ids import new_id
 from ...models import Endpoint, EndpointState
 from ...pipeline.fan_out.match import read_transaction_snapshots
+from ...runtime.ids import new_id
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import lock_endpoint_limit

@@ -31,7 +31,6 @@ from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...db import transactions
 from ...db.transactions import Tx
 from ...exceptions import Conflict, PermissionDenied
-from ...ids import new_id
 from ...models import Delivery, Endpoint, Event, Job, OutboxEntry
 from ...pipeline import publisher
 from ...pipeline.emitting.broadcasts import (
@@ -46,6 +45,7 @@ from ...pipeline.events.filters import FilterInput, load_filter
 from ...pipeline.events.subscriptions import build_subscription
 from ...pipeline.fan_out.batch import fan_out_as_bulk
 from ...pipeline.scheduling.limits import SHARED_REFILL_SECONDS
+from ...runtime.ids import new_id
 from ..access import audit
 from ..access.actor import Actor, require_django_permissions, require_operator
 from ..retention.erase_outbox import OutboxUnreachable, run_on_outbox

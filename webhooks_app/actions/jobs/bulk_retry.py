@@ -11,11 +11,11 @@ from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
 from ...db import transactions
 from ...db.key_ranges import find_next_key, scan_key_ranges
+from ...db.tenancy import load_retention
 from ...db.time_keys import find_key_bounds
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Job
 from ...pipeline.deliveries.requeue import QueueItem
-from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import (

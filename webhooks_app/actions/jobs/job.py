@@ -18,10 +18,10 @@ from ...core.text.texts import translatable
 from ...db import transactions
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidRequest
-from ...ids import new_id
 from ...models import Endpoint, Job
 from ...pipeline import publisher
 from ...pipeline.emitting.quotas import ROW_BYTES
+from ...runtime.ids import new_id
 from ..access import audit
 from ..access.actor import (
     CHANGE_JOB,

@@ -17,12 +17,12 @@ from ...core.counts import LowerBound
 from ...core.states import DEAD_LETTERED
 from ...db import transactions
 from ...db.key_ranges import scan_key_ranges
+from ...db.tenancy import load_retention
 from ...db.transactions import Tx
 from ...exceptions import QuotaExceeded
 from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline.deliveries.requeue import QueueItem
 from ...pipeline.emitting.quotas import ROW_BYTES
-from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import charge, limit_query_time
 from ..access.visible import get_endpoint, not_found, require_event_type_permissions, visible_endpoints

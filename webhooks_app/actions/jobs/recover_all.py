@@ -23,11 +23,11 @@ from ... import conf
 from ...core.counts import LowerBound
 from ...core.states import PENDING
 from ...db import transactions
+from ...db.tenancy import load_retention
 from ...db.transactions import Tx
 from ...exceptions import NotFound
 from ...models import AuditEntry, Delivery, Downtime, Endpoint, EndpointState, Event, Job
 from ...pipeline.deliveries.requeue import QueueItem
-from ...tenancy import load_retention
 from ..access.actor import Actor
 from ..access.audit import locked_endpoint
 from ..deliveries.downtime_events import MAX_FAN_OUT_DURATION

@@ -14,6 +14,7 @@ from ...conf import current, require_valid
 from ...core.retries.retry import backoff
 from ...db import transactions
 from ...db.reconnect import close_broken_connections
+from ...db.tenancy import is_tenancy_backend_error
 from ...db.transactions import (
     Tx,
     atomic_with_client_timeouts,
@@ -23,7 +24,6 @@ from ...db.transactions import (
 )
 from ...models import Job
 from ...pipeline import publisher
-from ...tenancy import is_tenancy_backend_error
 from ..retention.erase import EraseSteps
 from .broadcast import BroadcastSteps
 from .bulk_retry import RetrySteps

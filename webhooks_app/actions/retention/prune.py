@@ -25,7 +25,7 @@ from django.db import Error
 
 from ... import conf
 from ...db import pruning_state, transactions
-from ...tenancy import load_retention
+from ...db.tenancy import load_retention
 from ..access import audit
 from ..access.actor import operator
 from .prune_records import (

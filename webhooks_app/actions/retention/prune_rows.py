@@ -21,6 +21,7 @@ from ...core.states import EXPIRED, PENDING
 from ...db.keyset import build_after_filter
 from ...db.outbox import prune_entries
 from ...db.pruning_state import CHECKPOINT_LOCK, record_failure
+from ...db.tenancy import Retention
 from ...db.transactions import atomic_with_client_timeouts
 from ...models import (
     Attempt,
@@ -33,7 +34,6 @@ from ...models import (
     PipelineLock,
     Statistic,
 )
-from ...tenancy import Retention
 from ..deliveries.cancel import BATCH_SIZE, FinalState, build_unleased_filter, finish_pending_batch
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED

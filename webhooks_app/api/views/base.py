@@ -19,7 +19,7 @@ from rest_framework.viewsets import GenericViewSet
 
 from ...actions.access.actor import Actor, require, require_django_permissions
 from ...actions.access.quotas import RequestSlots
-from ...ids import new_id
+from ...runtime.ids import new_id
 from .. import idempotency
 from ..authentication import KeyAuthentication, ResolverAuthentication, StaffAuthentication
 from ..exceptions import ApiError, exception_handler

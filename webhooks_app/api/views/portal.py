@@ -7,7 +7,7 @@ from rest_framework.response import Response
 from ...actions.access.actor import VIEW_PERMISSIONS
 from ...actions.access.portal_links import revoke_link
 from ...actions.access.portal_pages import create_link_to_page
-from ...routing import PORTAL, is_included
+from ...conf.routing import PORTAL, is_included
 from ..account_prefix import check_owner
 from ..exceptions import ApiError
 from ..schema import Operation

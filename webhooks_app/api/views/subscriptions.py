@@ -4,7 +4,7 @@ from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from ...routing import reverse_url
+from ...conf.routing import reverse_url
 from ...topics import subscriptions
 from ..account_prefix import check_owner
 from ..schema import Operation

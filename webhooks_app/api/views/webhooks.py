@@ -23,12 +23,12 @@ from ...actions.endpoints.pull import rotate_token
 from ...actions.endpoints.register import register_endpoint
 from ...actions.endpoints.secrets import rotate_secret
 from ...actions.endpoints.update import update_endpoint
+from ...conf.routing import reverse_url
 from ...core.matching.subscriptions import EventAttributes
 from ...db import transactions
+from ...db.tenancy import load_partner_id
 from ...models import Endpoint, EndpointSecret, EndpointState
 from ...ops.health import Health
-from ...routing import reverse_url
-from ...tenancy import load_partner_id
 from ..account_prefix import check_owner
 from ..exceptions import ApiError
 from ..ingest import resolve_environment, resolve_tenant

@@ -11,13 +11,13 @@ from django.core import mail
 from django.urls import NoReverseMatch, get_resolver, reverse
 
 from ...conf import current
+from ...conf.site_urls import build_site_url
 from ...core.chat.responses import MIN_RESPONSE_BYTES, find_chat_target, interpret_response
 from ...core.monitoring.alerts import escape_for_chat, split_for_chat
 from ...core.states import AttemptResult
 from ...destinations.network import get_net_options
 from ...net.request import Request
 from ...net.transport import build_transport
-from ...site_urls import build_site_url
 from .emails import TIMEOUT_SECONDS, send_email
 
 

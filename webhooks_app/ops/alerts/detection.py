@@ -21,10 +21,10 @@ from ...core.monitoring.network import NO_RESPONSE_ERRORS, OUTAGE_CAUSE
 from ...core.states import AttemptResult
 from ...core.text.readable import make_readable
 from ...core.text.untrusted import sanitize_name
+from ...db.tenancy import load_tenant_names
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED, WORKED
 from ...pipeline.record.outages import count_customers, load_period
-from ...tenancy import load_tenant_names
 from ..health import EndpointStatus, format_possessive, get_endpoint_status
 from ..holds import DISABLED
 from ..overview import DAY, REPORTABLE_DISABLED, build_failing_filter, is_auto_disabled

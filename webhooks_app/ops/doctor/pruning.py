@@ -10,9 +10,9 @@ from ...conf import current
 from ...core.states import PENDING
 from ...db import transactions
 from ...db.pruning_state import PruningState, load_state
+from ...db.tenancy import MIN_RETENTION, load_retention
 from ...models import AuditEntry, Delivery, Event
 from ...pipeline.publisher import sends_inline
-from ...tenancy import MIN_RETENTION, load_retention
 from .finding import Finding, failed, ok, warning
 
 SUBJECT = "pruning"

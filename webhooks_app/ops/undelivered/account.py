@@ -13,9 +13,9 @@ from ...core.errors.causes import Cause, FixedBy
 from ...core.monitoring.network import OUTAGE_CAUSE
 from ...core.monitoring.progress import FIXED_BY, NOT_POLLED_CAUSE, STALL_PERIOD, UNKNOWN_STALL, Reason
 from ...core.retries.policies import DAY
+from ...db.tenancy import Retention, load_retention
 from ...models import Downtime, Endpoint
 from ...pipeline.scheduling.states import EPOCH
-from ...tenancy import Retention, load_retention
 from ..holds import (
     DISABLED,
     NOT_POLLED,

@@ -20,10 +20,10 @@ from ...actions.deliveries.downtime_events import (
 from ...actions.deliveries.eligible import EligibleEvents, has_payload
 from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...db import transactions
+from ...db.tenancy import load_retention
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET
 from ...pipeline.scheduling.states import EPOCH
-from ...tenancy import load_retention
 from ..holds import DISABLED
 from . import counts
 

@@ -12,10 +12,10 @@ from ...core.matching.channels import split_channels
 from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...core.monitoring.progress import STALL_PERIOD
 from ...db.callbacks import savepoint_if_atomic
+from ...db.tenancy import load_partner_id, tolerate_tenancy_errors
 from ...models import Endpoint, OutboxEntry
 from ...pipeline.events.subscriptions import build_subscription
 from ...pipeline.fan_out.entries import MAX_FAILURES, inspect_outbox
-from ...tenancy import load_partner_id, tolerate_tenancy_errors
 
 # The number of entries that are read for each tenant, and for all partner and platform endpoints together.
 MAX_READ_ENTRIES: Final = 200

@@ -14,6 +14,7 @@ from django.db.models.functions import Substr
 
 from ...conf import current
 from ...core.retries.rate import Rate, clamp_rate
+from ...db.tenancy import find_tenant_rate
 from ...models import Endpoint, EndpointState, RateBucket, Tenant
 from ...models.endpoint import UNPROVEN
 from ...pipeline.scheduling.limits import (
@@ -24,7 +25,6 @@ from ...pipeline.scheduling.limits import (
     get_shared_limits,
     resolve_rate,
 )
-from ...tenancy import find_tenant_rate
 
 # `webhook` is the endpoint's own limit. The other limits are shared by the endpoints of a tenant or partner,
 # the endpoints of a host, and the unproven endpoints of a host.

@@ -17,11 +17,7 @@ from ...core.monitoring.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STA
 from ...core.retries.retry import SENDER_FAULTS, is_sender_fault
 from ...core.states import PENDING, AttemptResult
 from ...db.callbacks import savepoint_if_atomic
-from ...db.transactions import open_cursor
-from ...models import Attempt, Delivery, Endpoint
-from ...models.delivery import QUEUED_PRIORITIES
-from ...pipeline.record.write import UNAVAILABLE_BODY_DELAY
-from ...tenancy import (
+from ...db.tenancy import (
     RATE_METHOD,
     InvalidTenantRate,
     build_suspension_filter,
@@ -32,6 +28,10 @@ from ...tenancy import (
     resolve_retention_days,
     resolve_tenant_rate,
 )
+from ...db.transactions import open_cursor
+from ...models import Attempt, Delivery, Endpoint
+from ...models.delivery import QUEUED_PRIORITIES
+from ...pipeline.record.write import UNAVAILABLE_BODY_DELAY
 from .. import holds
 from ..sample import get_latest_failures
 from .backlog import FIRST_DUE_TIMES, build_first_due_queries

@@ -5,8 +5,8 @@ from typing import Final, NamedTuple
 
 from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 
+from ...db.tenancy import MIN_RETENTION, has_tenancy_backend, load_retention
 from ...models import Delivery, Downtime, Endpoint
-from ...tenancy import MIN_RETENTION, has_tenancy_backend, load_retention
 from ..holds import DISABLED
 from .account import load_accounts
 from .counts import COUNTED_FROM, MISSED_DELIVERY, count_all_pending

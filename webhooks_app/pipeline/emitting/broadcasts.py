@@ -15,8 +15,8 @@ from django.db.models import Max, QuerySet
 from ...conf import current
 from ...core.events.envelope import split_parts
 from ...db import transactions
-from ...ids import new_id
 from ...models import AuditEntry, Endpoint, Job, OutboxEntry
+from ...runtime.ids import new_id
 from .emit import Draft, append_to_outbox
 
 # The type of the outbox entry. Its prefix is reserved, so no event has this type.

@@ -27,8 +27,8 @@ from ...db.mysql.session import roll_back_on_error
 from ...db.transactions import Tx, open_cursor
 from ...event_types import add_schema_version, get_event_type, warn_if_misspelled, warn_if_retired
 from ...exceptions import EventTooLarge, InvalidEvent
-from ...ids import new_id
 from ...models import OutboxEntry
+from ...runtime.ids import new_id
 from ...runtime.logs import LogLimiter
 from .deduplication import EventKey, StoredEvent, describe_reuse, resolve_ids
 from .sequences import FLOOR_SQL, CounterKey, SequenceOwner, allocate, create_counters

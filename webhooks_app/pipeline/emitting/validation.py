@@ -15,9 +15,9 @@ from ...core.matching.channels import clean_channels, join_channels
 from ...core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
+from ...db.tenancy import MIN_RETENTION, RetentionLookup
 from ...exceptions import InvalidEvent
 from ...runtime.logs import LogLimiter
-from ...tenancy import MIN_RETENTION, RetentionLookup
 from .deduplication import EventKey
 from .emit import Draft
 from .sequences import equivalent_kinds

@@ -9,9 +9,9 @@ from django.utils.connection import ConnectionDoesNotExist
 from ...core.events.envelope import build_replay_envelope
 from ...db.batching import Result
 from ...db.rejected_writes import is_read_only
+from ...db.tenancy import resolve_retention_days
 from ...db.transactions import Tx, close_if_broken, fetch_rows, open_cursor
 from ...models.event import REPLAY_COPY_ALIAS
-from ...tenancy import resolve_retention_days
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..work import Payload
 

@@ -22,8 +22,8 @@ from ...conf import current
 from ...db import transactions
 from ...db.locks import OPERATIONAL_LOCK_NAME, get_fan_out_lock_name, request_lock, try_lock
 from ...db.outbox import delete_by_id
+from ...db.tenancy import has_tenancy_backend
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
-from ...tenancy import has_tenancy_backend
 from .. import publisher
 from ..delays.withdrawal import apply_cancellations
 from ..emitting import broadcasts

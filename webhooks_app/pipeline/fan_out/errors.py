@@ -13,7 +13,7 @@ from django.db import InterfaceError, InternalError, OperationalError, Programmi
 from ...core.text.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.transactions import Tx, is_lock_timeout, logger, run_transaction
-from ...ids import new_id
+from ...runtime.ids import new_id
 from ..scheduling.scheduler_state import get_scheduler_state
 from .entries import Entry, record_failure
 

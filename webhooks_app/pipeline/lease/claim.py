@@ -25,18 +25,18 @@ from ...core.pull import PULL, adapt_policy
 from ...core.retries.breaker import begin_probe
 from ...core.retries.rate import Rate, clamp_rate
 from ...core.retries.retry import add_hold_span
-from ...db.transactions import Tx, run_transaction
-from ...destinations.kinds import get_batch_limits
-from ...destinations.policy import resolve_policy
-from ...ids import new_lease_token
-from ...models import EndpointState
-from ...tenancy import (
+from ...db.tenancy import (
     UNKNOWN_RETENTION_DAYS,
     has_left_partner,
     is_suspended,
     resolve_retention_days,
     resolve_tenant_rate,
 )
+from ...db.transactions import Tx, run_transaction
+from ...destinations.kinds import get_batch_limits
+from ...destinations.policy import resolve_policy
+from ...models import EndpointState
+from ...runtime.ids import new_lease_token
 from ..events.payloads import prefetch_payloads
 from ..pull.visits import visit_endpoints
 from ..reporting.operational_events import write_audit

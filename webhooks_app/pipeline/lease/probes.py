@@ -10,8 +10,8 @@ from datetime import datetime
 from ...core.retries.breaker import get_probe_retry_time
 from ...core.retries.policies import Policy
 from ...db.transactions import Tx
-from ...ids import new_id
 from ...models.delivery import QUEUED_PRIORITIES
+from ...runtime.ids import new_id
 from ..reporting.operational_events import build_operational_body
 from ..scheduling.admission import EndpointSnapshot
 from ..scheduling.poll_times import mark_endpoints_due

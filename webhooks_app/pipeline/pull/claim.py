@@ -9,7 +9,7 @@ from typing import Final
 from ...conf import current
 from ...core.pull import NOT_POLLED, get_batch_size
 from ...db.transactions import Tx
-from ...ids import new_lease_token
+from ...runtime.ids import new_lease_token
 from ..lease.candidates import find_candidates
 from ..lease.claim import lock_endpoints, track_pause
 from ..record.endpoints import Recorded

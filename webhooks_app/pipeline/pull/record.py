@@ -20,7 +20,7 @@ from ...core.states import AttemptResult
 from ...db.transactions import Tx
 from ...destinations.base import SentRequest
 from ...destinations.config import load_configs
-from ...ids import new_lease_token
+from ...runtime.ids import new_lease_token
 from ..events.payloads import read_payloads
 from ..lease.candidates import LeasedRow, read_leases
 from ..lease.claim import lock_endpoints

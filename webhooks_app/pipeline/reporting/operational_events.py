@@ -24,9 +24,9 @@ from ...core.states import CANCELLED
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx, open_cursor
 from ...destinations.policy import resolve_policy
-from ...ids import new_id
 from ...models import AuditEntry, Endpoint, Event
 from ...models.delivery import RETRY
+from ...runtime.ids import new_id
 from ..deliveries import requeue
 from ..deliveries.dead_letters import write_dead_letters
 from ..scheduling.backoff import look_up_partners

@@ -13,14 +13,14 @@ from ...core.retries.retry import backoff
 from ...db import transactions
 from ...db.callbacks import savepoint_if_atomic
 from ...db.reconnect import close_broken_connections
-from ...db.transactions import Tx
-from ...tenancy import (
+from ...db.tenancy import (
     ask_backend_for_partner,
     get_tenancy_backend,
     has_tenancy_backend,
     is_tenancy_backend_error,
     load_partner_ids,
 )
+from ...db.transactions import Tx
 
 logger = logging.getLogger("webhooks_app.pipeline")
 

@@ -14,7 +14,7 @@ from django.db import InterfaceError, OperationalError
 
 from ...db.transactions import Tx, close_if_broken, run_transaction
 from ...destinations.base import run_steps
-from ...ids import new_lease_token
+from ...runtime.ids import new_lease_token
 from .. import publisher
 from ..lease.candidates import claim_one
 from ..lease.claim import LEASE_MARGIN, read_endpoints

@@ -5,8 +5,8 @@ from django.core.management import BaseCommand, call_command
 from django.utils import timezone
 
 from webhooks_app import create_endpoint
-from webhooks_app.ids import new_id
 from webhooks_app.models import Partner, TopicSubscription
+from webhooks_app.runtime.ids import new_id
 
 
 class Command(BaseCommand):

@@ -7,7 +7,7 @@ from django.http import HttpRequest
 from django.urls import get_script_prefix
 from django.utils.encoding import escape_uri_path
 
-from . import conf
+from . import current
 
 
 def build_site_url(path: str, request: HttpRequest | None = None, *, use_site_path: bool = True) -> str:
@@ -19,7 +19,7 @@ def build_site_url(path: str, request: HttpRequest | None = None, *, use_site_pa
         use_site_path: If nothing else says where the site is mounted, use the path of SITE_URL. Pass False
             for a link that is usually built during a request, where no script prefix means the root.
     """
-    site = urlsplit(conf.current().SITE_URL or (request.build_absolute_uri("/") if request else ""))
+    site = urlsplit(current().SITE_URL or (request.build_absolute_uri("/") if request else ""))
     origin = f"{site.scheme}://{site.netloc}" if site.netloc else ""
     if request is not None:
         return origin + path
@@ -28,7 +28,7 @@ def build_site_url(path: str, request: HttpRequest | None = None, *, use_site_pa
 
 def get_site_path() -> str:
     """Return the path of SITE_URL, without a trailing slash."""
-    return urlsplit(conf.current().SITE_URL or "").path.rstrip("/")
+    return urlsplit(current().SITE_URL or "").path.rstrip("/")
 
 
 def get_missing_prefix(*, default: str = "") -> str:

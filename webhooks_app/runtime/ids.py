@@ -5,8 +5,8 @@ import threading
 import time
 import uuid
 
-from .core.ids import format_id
-from .runtime.process import PerProcess
+from ..core.ids import format_id
+from .process import PerProcess
 
 # A ULID is a 48-bit timestamp in milliseconds followed by 80 random bits.
 _RANDOM_BITS = 80

@@ -30,16 +30,16 @@ from typing import Any
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils.module_loading import import_string
 
-from .conf import current
-from .core.ids import stringify_id
-from .core.retries.rate import Rate, parse_rate_columns
-from .core.validation import InvalidValue
-from .db.callbacks import savepoint_if_atomic
-from .db.transactions import Tx, open_cursor
-from .exceptions import Conflict
-from .models import Endpoint, Partner, Tenant
-from .models.endpoint import mark_namesakes
-from .runtime.logs import LogLimiter
+from ..conf import current
+from ..core.ids import stringify_id
+from ..core.retries.rate import Rate, parse_rate_columns
+from ..core.validation import InvalidValue
+from ..exceptions import Conflict
+from ..models import Endpoint, Partner, Tenant
+from ..models.endpoint import mark_namesakes
+from ..runtime.logs import LogLimiter
+from .callbacks import savepoint_if_atomic
+from .transactions import Tx, open_cursor
 
 logger = logging.getLogger("webhooks_app.pipeline")
 

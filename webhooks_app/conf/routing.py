@@ -31,8 +31,8 @@ from django.utils.http import escape_leading_slashes
 from django.utils.module_loading import import_string
 from django.utils.translation import get_language, override
 
-from . import conf
-from .exceptions import ConfigurationError
+from ..exceptions import ConfigurationError
+from . import current
 
 View = Callable[..., HttpResponseBase]
 Arguments = Mapping[str, Any]
@@ -211,7 +211,7 @@ def load_url_arguments(scope: str, scope_id: str | None) -> Arguments | None:
 
     None means that the account has no URL. Raise ConfigurationError for an invalid result.
     """
-    dotted_path = conf.current().URL_ARGUMENTS
+    dotted_path = current().URL_ARGUMENTS
     if dotted_path is None or scope_id is None:
         return {}
     tenant_id = scope_id if scope == "tenant" else None

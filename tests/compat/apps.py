@@ -1,5 +1,4 @@
 from importlib import import_module
-from importlib.util import find_spec
 
 from django.apps import AppConfig
 
@@ -8,5 +7,4 @@ class HostConfig(AppConfig):
     name = "tests.compat"
 
     def ready(self) -> None:
-        if find_spec("webhooks_app.sources"):
-            import_module("tests.compat.host")
+        import_module("tests.compat.host")

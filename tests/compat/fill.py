@@ -1,4 +1,4 @@
-"""Fill a database with a release's own code, and print what must happen after an upgrade.
+"""Fill a database with the newest release's own code, and print what must happen after an upgrade.
 
 Each scenario has one endpoint. Its tenant and its URL path are named after the scenario.
 """
@@ -7,7 +7,6 @@ import json
 import os
 import time
 from datetime import timedelta
-from importlib import import_module
 from typing import Any
 
 import django
@@ -24,16 +23,12 @@ from . import (
     event_origins,
     pins_and_personal_fields,
     single_pins,
+    stalls_and_links,
     waiting_work,
 )
 from .client import Api, create_key, emit_order
 
-
-def headers(**values: str) -> dict[str, Any]:
-    return {"headers": [{"name": name, "value": value} for name, value in values.items()]}
-
-
-COMMON = {
+SCENARIOS = {
     "standard": {},
     "strict": {"policy": "strict"},
     "quick": {"policy": "quick"},
@@ -45,49 +40,21 @@ COMMON = {
     "paused": {},
     "retrying": {},
     "recovering": {"policy_overrides": {"waits": []}},
-}
-FIRST_RELEASE = {
-    "reserved-headers": {"policy": "exponential", **headers(Webhook_Token="abc", baggage="team=blue")},
-    "unencrypted-header": headers(Authorization="Bearer abc"),
-    "wide-bounds": {
-        "policy": "strict",
-        "policy_overrides": {"waits": [1, 2], "reply_bytes": 16_384, "breaker": {"open_seconds": 5}},
-    },
-}
-LATER_RELEASES = {
     "cloudevents-binary": {"format": "cloudevents-binary"},
     "raw": {"format": "raw"},
     "message-signatures": {"signing": ["rfc9421"]},
-}
-SINCE_0_3 = {
     "filter": {"filter": {"data.customer": {"$startsWith": "Zo"}}},
     "channels": {"channels": ["eu"]},
     "metadata": {"external_id": "old-7", "metadata": {"team": "blue"}},
     "pinned": {"api_version": "latest"},
 }
-SCENARIOS = {"0.1.0": COMMON | FIRST_RELEASE, "0.2.0": COMMON | LATER_RELEASES}
-VERSION = os.environ["COMPAT_VERSION"]
-# Inbound events, topics and the options of SINCE_0_3 are in the dumps of the other releases.
-IS_COMPLETE = VERSION not in SCENARIOS
-HAS_WAITING_WORK = IS_COMPLETE and VERSION != "0.3.0"
-HAS_EVENT_ORIGINS = HAS_WAITING_WORK and VERSION != "0.4.0"
-HAS_REPAIRS = HAS_EVENT_ORIGINS and VERSION != "0.5.0"
-HAS_EMISSION_TIMES = HAS_REPAIRS and VERSION != "0.6.0"
-HAS_MARKED_TESTS = HAS_EMISSION_TIMES and VERSION != "0.7.0"
-HAS_PINS = HAS_MARKED_TESTS and VERSION != "0.8.0"
-HAS_SINGLE_PINS = HAS_PINS and VERSION != "0.9.0"
-
-
-def get_inline() -> Any:
-    return import_module("webhooks_app.worker.inline" if IS_COMPLETE else "webhooks_app.pipeline.inline")
 
 
 class Project:
     def __init__(self) -> None:
         self.key = create_key()
         self.api = Api(self.key)
-        scenarios = SCENARIOS.get(VERSION, COMMON | LATER_RELEASES | SINCE_0_3)
-        self.endpoints = {name: self.create(name, options) for name, options in scenarios.items()}
+        self.endpoints = {name: self.create(name, options) for name, options in SCENARIOS.items()}
 
     def create(self, name: str, options: dict[str, Any]) -> dict[str, Any]:
         url = f"http://hooks.customer.com:{os.environ['COMPAT_PORT']}/{name}"
@@ -115,20 +82,22 @@ class Project:
 
     def deliver(self) -> None:
         from webhooks_app.models import Endpoint
+        from webhooks_app.worker import inline
 
-        get_inline().fan_out()
-        get_inline().deliver(list(Endpoint.objects.values_list("pk", flat=True)))
+        inline.fan_out()
+        inline.deliver(list(Endpoint.objects.values_list("pk", flat=True)))
 
 
 def fill_sources(api: Api) -> None:
     """Store an inbound event in each of three states, and read the first three records of a topic."""
     from webhooks_app.models import TopicSubscription
     from webhooks_app.topics import claims, reading
+    from webhooks_app.worker import inline
 
     from . import host
 
     assert host.post_from_github("handled") == host.post_from_github("ignored", "ping") == 200
-    get_inline().run_jobs()
+    inline.run_jobs()
     assert host.post_from_github("waiting") == 200
     login = {"login": {"username": "app", "password": host.TOPIC_PASSWORD}}
     fields = {"url": host.TOPIC_URL, "from": "earliest", "event_type": "number.read", "tenant_id": "topic"}
@@ -140,26 +109,22 @@ def fill_sources(api: Api) -> None:
 
 
 def fill_outbox() -> None:
-    """Store the work of later releases that no worker has seen."""
-    if IS_COMPLETE:
-        # The filter and the channel must exclude these events.
-        with transaction.atomic():
-            for tenant in ("filter", "channels"):
-                webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
-    if HAS_WAITING_WORK:
-        waiting_work.fill_outbox()
-    if HAS_EVENT_ORIGINS:
-        event_origins.fill_outbox()
-    if HAS_REPAIRS:
-        batches_and_repairs.fill_outbox()
-    if HAS_EMISSION_TIMES:
-        emission_times.fill_outbox()
-    if HAS_PINS:
-        pins_and_personal_fields.fill_outbox()
+    """Store the work that no worker has seen."""
+    # The filter and the channel must exclude these events.
+    with transaction.atomic():
+        for tenant in ("filter", "channels"):
+            webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
+    waiting_work.fill_outbox()
+    event_origins.fill_outbox()
+    batches_and_repairs.fill_outbox()
+    emission_times.fill_outbox()
+    pins_and_personal_fields.fill_outbox()
+    stalls_and_links.fill_outbox()
 
 
 def fill(receiver: Any) -> dict[str, Any]:
     from webhooks_app.models import Delivery
+    from webhooks_app.worker import inline
 
     project = Project()
     # These events are delivered, and must not arrive again.
@@ -171,23 +136,16 @@ def fill(receiver: Any) -> dict[str, Any]:
     project.deliver()
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
 
-    if IS_COMPLETE:
-        fill_sources(project.api)
-    if HAS_WAITING_WORK:
-        waiting = waiting_work.fill_database(project)
-    if HAS_EVENT_ORIGINS:
-        origins = event_origins.fill_database(project)
-    if HAS_REPAIRS:
-        repairs = batches_and_repairs.fill_database(project, receiver)
-    if HAS_MARKED_TESTS:
-        project.api("POST", f"webhooks/{project.create('tested', {})['id']}/test", {})
+    fill_sources(project.api)
+    waiting = waiting_work.fill_database(project)
+    origins = event_origins.fill_database(project)
+    repairs = batches_and_repairs.fill_database(project, receiver)
+    project.api("POST", f"webhooks/{project.create('tested', {})['id']}/test", {})
     receiver.status = 500
-    if HAS_EMISSION_TIMES:
-        emissions = emission_times.fill_database(project)
-    if HAS_PINS:
-        pins = pins_and_personal_fields.fill_database(project)
-    if HAS_SINGLE_PINS:
-        single_pin = single_pins.fill_database(project)
+    emissions = emission_times.fill_database(project)
+    pins = pins_and_personal_fields.fill_database(project)
+    single_pin = single_pins.fill_database(project)
+    portal = stalls_and_links.fill_database()
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
     project.deliver()
@@ -196,7 +154,7 @@ def fill(receiver: Any) -> dict[str, Any]:
     project.endpoints["rotated"]["keys"].append(project.act("rotated", "rotate-secret")["secret"])
     # Each endpoint gets a delivery that was never attempted, and an event that is still in the outbox.
     project.emit(*project.endpoints)
-    get_inline().fan_out()
+    inline.fan_out()
     project.emit(*project.endpoints)
     fill_outbox()
     return {
@@ -204,12 +162,13 @@ def fill(receiver: Any) -> dict[str, Any]:
         "key": project.key,
         "posted": posted,
         "endpoints": project.endpoints,
-        **({"waiting": waiting} if HAS_WAITING_WORK else {}),
-        **({"origins": origins} if HAS_EVENT_ORIGINS else {}),
-        **({"repairs": repairs} if HAS_REPAIRS else {}),
-        **({"emissions": emissions} if HAS_EMISSION_TIMES else {}),
-        **({"pins": pins} if HAS_PINS else {}),
-        **({"single_pin": single_pin} if HAS_SINGLE_PINS else {}),
+        "waiting": waiting,
+        "origins": origins,
+        "repairs": repairs,
+        "emissions": emissions,
+        "pins": pins,
+        "single_pin": single_pin,
+        "portal": portal,
     }
 
 

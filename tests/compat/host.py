@@ -1,4 +1,4 @@
-"""The code that the test project adds to the app: an inbound handler and a topic source. It needs 0.2.0."""
+"""The code that the test project adds to the app: inbound handlers and a topic source."""
 
 import hmac
 import os
@@ -7,9 +7,9 @@ import time
 from django.conf import settings
 from django.test import Client
 
-from webhooks_app.destinations.broker import Broker
-from webhooks_app.sources import webhook_handler
-from webhooks_app.sources.topics.base import Record, Source, TopicError
+from webhooks_app.destinations import Broker
+from webhooks_app.inbound import webhook_handler
+from webhooks_app.topics import Record, Source, TopicError
 
 TOPIC_URL = "numbers://hooks.customer.com/orders"
 TOPIC_PASSWORD = "a password for tests only"
@@ -32,6 +32,11 @@ def post_from_github(event_id: str, event_type: str = "push") -> int:
 @webhook_handler("github", "push")
 def handle_push(webhook):
     assert webhook.data == {"ref": "main"}
+
+
+@webhook_handler("github", "release")
+def fail_once(webhook):
+    assert webhook.attempt > 1
 
 
 class NumbersBroker(Broker):

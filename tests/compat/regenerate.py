@@ -1,20 +1,17 @@
-"""Record a release in `tests/compat/data`: `python -m tests.compat.regenerate [VERSION ...]`.
+"""Record the newest release in `tests/compat/data`: `python -m tests.compat.regenerate`.
 
 The script runs the release's own code, so it needs the git history and PostgreSQL. The keys in the files
 belong to these test databases only. For a new release, add its commit to `releases.RELEASES` first. Never
-edit the recorded files. Existing database dumps are kept.
+edit the recorded files. Existing database dumps are kept, and only one release's interface is.
 """
 
-import json
-import sys
 import tempfile
 from pathlib import Path
 
 from scripts.servers.postgres import Postgres
 
 from .dumps import dump
-from .releases import DATA, RELEASES, extract_release, run_module, run_steps
-from .scenario.registry import list_steps
+from .releases import DATA, PREVIOUS_RELEASE, extract_release, run_module
 
 
 def record(version: str, source: Path) -> None:
@@ -22,21 +19,19 @@ def record(version: str, source: Path) -> None:
     target = DATA / version
     target.mkdir(parents=True, exist_ok=True)
     interface = run_module("tests.compat.interface", source=source, database_url="sqlite://:memory:")
+    for path in DATA.glob("*/interface.json"):
+        path.unlink()
     (target / "interface.json").write_text(interface)
-    steps = list_steps(version)
-    observed = dict(zip(steps, run_steps([(name, {}) for name in steps], source), strict=True))
-    (target / "behavior.json").write_text(json.dumps(observed, indent=1) + "\n")
     if (target / "sqlite.sql.gz").exists():
         return
     with Postgres(durable=False) as server:
         urls = {"sqlite": f"sqlite:///{source}/db.sqlite3", "postgresql": server.create_database("release")}
         for vendor, url in urls.items():
-            manifest = run_module("tests.compat.fill", source=source, database_url=url, version=version)
+            manifest = run_module("tests.compat.fill", source=source, database_url=url)
             (target / f"{vendor}.json").write_text(manifest)
             dump(url, target / f"{vendor}.sql.gz")
 
 
 if __name__ == "__main__":
-    for release in sys.argv[1:] or RELEASES:
-        with tempfile.TemporaryDirectory() as directory:
-            record(release, Path(directory))
+    with tempfile.TemporaryDirectory() as directory:
+        record(PREVIOUS_RELEASE, Path(directory))

@@ -1,6 +1,5 @@
 """The released versions, and a way to run the test project on one of them."""
 
-import json
 import os
 import subprocess
 import sys
@@ -8,7 +7,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DATA = Path(__file__).with_name("data")
-# Only `regenerate` needs the commits. The tests read the files in DATA.
+# The commit of each release, from the oldest to the newest. Each has its database dumps in DATA.
 RELEASES = {
     "0.1.0": "41460cc",
     "0.2.0": "e010ad8",
@@ -23,7 +22,10 @@ RELEASES = {
     "0.11.0": "6a1b51c4",
     "0.12.0": "40bcdfe3",
     "0.13.0": "3ab9d36d",
+    "0.14.0": "33cd14be",
 }
+# The release that the working tree is compared with, and that it can be rolled back to.
+PREVIOUS_RELEASE = list(RELEASES)[-1]
 
 
 def extract_release(version: str, directory: Path) -> None:
@@ -44,9 +46,3 @@ def run_module(*arguments: str, source: Path = ROOT, **variables: object) -> str
     done = subprocess.run(command, cwd=source, env=environment(**variables), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout
-
-
-def run_steps(runs: list[tuple[str, dict[str, object]]], source: Path = ROOT) -> list[object]:
-    """Run steps of the scenario, each with its own additional settings, and return what they observed."""
-    arguments = "tests.compat.scenario", json.dumps(runs)
-    return json.loads(run_module(*arguments, source=source, database_url="sqlite://:memory:"))

@@ -18,6 +18,7 @@ from . import (
     event_origins,
     pins_and_personal_fields,
     single_pins,
+    stalls_and_links,
     waiting_work,
 )
 from .client import Api, emit_order
@@ -68,6 +69,7 @@ def resume(manifest: dict[str, Any]) -> dict[str, Any]:
         "overrides": emission_times.resume(api, manifest["emissions"]) if "emissions" in manifest else None,
         "repinned": pins_and_personal_fields.resume(manifest["pins"]) if "pins" in manifest else None,
         "shown_pin": single_pins.resume(api, manifest["single_pin"]) if "single_pin" in manifest else None,
+        "used_links": stalls_and_links.resume(manifest["portal"]) if "portal" in manifest else None,
         "emitted": emitted,
         "repeated": [repeated.id, repeated.created],
         "reposted": reposted,

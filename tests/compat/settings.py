@@ -1,16 +1,15 @@
-"""Settings of a project that runs unchanged on every release."""
+"""Settings of a project that runs unchanged on the working tree and on a release."""
 
 import base64
 import os
 import sys
-from importlib.util import find_spec
 
 import environ
 
 from tests.support.plugins import network
 
 network.install()
-# An editable install would supply today's modules wherever an older release has none.
+# An editable install would supply today's modules wherever a release has none.
 sys.meta_path[:] = [finder for finder in sys.meta_path if "__editable__" not in finder.__module__]
 
 DATABASES = {"default": environ.Env.db_url_config(os.environ["COMPAT_DATABASE_URL"])}
@@ -63,7 +62,6 @@ WEBHOOKS = {
     "ALLOW_NETWORKS": ["127.0.0.0/8"],
     "STATIC_HOSTS": {"hooks.customer.com": ["127.0.0.1"]},
     "EXTRA_PORTS": [int(os.environ.get("COMPAT_PORT", "443"))],
+    "INBOUND_SECRETS": {"github": "a secret for tests only"},
+    "TOPIC_SOURCES": ["tests.compat.host.Numbers"],
 }
-if find_spec("webhooks_app.sources"):
-    WEBHOOKS["INBOUND_SECRETS"] = {"github": "a secret for tests only"}
-    WEBHOOKS["TOPIC_SOURCES"] = ["tests.compat.host.Numbers"]

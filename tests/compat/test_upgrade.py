@@ -14,7 +14,7 @@ from standardwebhooks import Webhook
 from tests.support.databases import made
 from tests.support.net.receiver import Receiver
 from webhooks_app.core.http.request_summary import parse_summary
-from webhooks_app.receiving import verify
+from webhooks_app.inbound import verify
 
 from .dumps import copied, read_tables, restore
 from .releases import DATA, RELEASES, ROOT, environment, run_module
@@ -30,6 +30,7 @@ since_0_7 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.7.0/sqlite")
 since_0_8 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.8.0/sqlite") :], indirect=True)
 since_0_9 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.9.0/sqlite") :], indirect=True)
 since_0_10 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.10.0/sqlite") :], indirect=True)
+since_0_14 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.14.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -91,7 +92,9 @@ def has_work(tables):
         any(row["dispatched_at"] is None for row in tables["outboxentry"])
         or any(row["finished_at"] is None for row in tables["job"])
         or any(row["state"] == "pending" and row["endpoint_id"] not in pull_ids for row in deliveries)
-        or any(row["state"] == "pending" for row in tables["inboundevent"])
+        or any(
+            row["state"] == "pending" and row["error"] != "handler_missing" for row in tables["inboundevent"]
+        )
         or any(row["events"] < 4 for row in tables["topicsubscription"])
     )
 
@@ -155,6 +158,8 @@ def test_admin_opens_the_old_rows(upgrade):
 
 def test_inbound_events_are_handled_once(upgrade):
     rows = {row["event_id"]: (row["state"], row["repeats"]) for row in upgrade.final["inboundevent"]}
+    for event_id in ("failing", "without-handler"):  # These have tests of their own.
+        rows.pop(event_id, None)
     if upgrade.before.get("inboundevent"):
         assert rows == {"handled": ("processed", 1), "ignored": ("ignored", 0), "waiting": ("processed", 0)}
     else:
@@ -352,3 +357,37 @@ def test_endpoint_keeps_the_pin_of_one_type_and_its_minimum_concurrency(upgrade)
 @since_0_10
 def test_events_keep_their_size(upgrade):
     assert any(row["body_bytes"] for row in upgrade.after["event"])
+
+
+def find_inbound_event(tables, event_id):
+    [row] = [row for row in tables["inboundevent"] if row["event_id"] == event_id]
+    return row
+
+
+@since_0_14
+def test_failing_inbound_event_is_retried(upgrade):
+    assert find_inbound_event(upgrade.before, "failing")["error"].startswith("AssertionError")
+    row = find_inbound_event(upgrade.final, "failing")
+    assert (row["state"], row["attempts"]) == ("processed", 2)
+
+
+@since_0_14
+def test_inbound_event_still_waits_for_a_worker_that_has_its_handler(upgrade):
+    row = find_inbound_event(upgrade.final, "without-handler")
+    assert (row["state"], row["error"]) == ("pending", "handler_missing")
+
+
+@since_0_14
+def test_stall_ends_when_the_subscription_reads_again(upgrade):
+    def read_stall(tables):
+        has_row = any(row["name"].startswith("unread:") for row in tables["pipelinelock"])
+        return tables["topicsubscription"][0]["error"], has_row
+
+    assert read_stall(upgrade.before) == ("stalled", True)
+    assert read_stall(upgrade.final) == ("", False)
+
+
+@since_0_14
+def test_portal_links_and_sessions_last_as_long_as_their_creators_access(upgrade):
+    creators = ["key", "staff", "python", "personal"]
+    assert upgrade.used_links == {"opened": creators, "sessions": creators, "remaining": ["python"]}

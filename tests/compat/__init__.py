@@ -1,1 +1,1 @@
-"""Tests that the interface, the behavior and the stored data of each release still work."""
+"""Tests that the previous release's interface and the stored data of every release still work."""

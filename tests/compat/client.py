@@ -1,4 +1,4 @@
-"""Calls to the REST API and the Python API that work with every release."""
+"""Calls to the REST API and the Python API that work on the working tree and on a release."""
 
 import io
 import json

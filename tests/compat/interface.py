@@ -10,7 +10,6 @@ import json
 import re
 from collections.abc import Iterator
 from importlib import import_module
-from importlib.util import find_spec
 from typing import Any
 
 import django
@@ -110,10 +109,7 @@ def _is_literal(value: object) -> bool:
 
 def python() -> Items:
     for path in PUBLIC:
-        try:
-            module = import_module(path)
-        except ModuleNotFoundError:
-            continue
+        module = import_module(path)
         for name in public_names(path):
             value = getattr(module, name)
             if inspect.isclass(value):
@@ -192,10 +188,9 @@ def _accepts(function: Any, count: int) -> bool:
 
 def imports() -> Items:
     """List the column headings that `webhooks_import` accepts."""
-    if find_spec("webhooks_app.importing"):
-        from webhooks_app.importing.columns import _FIELDS_BY_HEADING
+    from webhooks_app.importing.columns import _FIELDS_BY_HEADING
 
-        yield from ((heading, [field]) for heading, field in _FIELDS_BY_HEADING.items())
+    yield from ((heading, [field]) for heading, field in _FIELDS_BY_HEADING.items())
 
 
 def urls(resolver: Any = None, namespace: str = "") -> Items:
@@ -251,8 +246,6 @@ def _schema(path: str, schema: dict[str, Any]) -> Iterator[str]:
 
 
 def metrics() -> Items:
-    if not find_spec("webhooks_app.ops.metrics"):
-        return
     from prometheus_client.parser import text_string_to_metric_families
 
     from webhooks_app.ops.metrics import exposition

@@ -6,7 +6,6 @@ import json
 import re
 from collections.abc import Iterator
 from functools import cache
-from importlib.util import find_spec
 
 from django.conf import settings
 from django.db import connection, transaction
@@ -74,8 +73,6 @@ def signals() -> Items:
 
 def filters() -> Items:
     """List the operands that each operator accepts. The error for an unknown operator names the others."""
-    if not find_spec("webhooks_app.core.filters"):
-        return
     api = Api(create_key())
     created = api("POST", "webhooks", {"url": "https://hooks.customer.com/in", "events": ["a.b"]})
 
@@ -91,8 +88,6 @@ def filters() -> Items:
 
 def exports() -> Items:
     """Download each export. Programs can read a CSV file by position, so the positions are recorded too."""
-    if not find_spec("webhooks_app.admin.exports"):
-        return
     from django.contrib.auth.models import User
 
     cause_every_signal()

@@ -8,6 +8,7 @@ import gzip
 import re
 import subprocess
 from datetime import date
+from typing import NamedTuple
 
 import pytest
 
@@ -18,11 +19,24 @@ from .releases import DATA, RELEASES, ROOT
 PAGE = (ROOT / "docs/howto/upgrade.md").read_text()
 
 
+class Row(NamedTuple):
+    """A row of the table of releases."""
+
+    version: str
+    date: str
+    commit: str
+    migration: str
+
+
+ROWS = [Row(*cells) for cells in re.findall(r"(?m)^\| (\d\S+) \| (\S+) \| `(\w+)` \| `(\d+)` \|$", PAGE)]
+
+
 def list_named_releases():
     """Return the commit of each recorded release, and that of the current version if the table names it."""
     releases = dict(RELEASES)
-    if row := re.search(rf"(?m)^\| {re.escape(__version__)} \| `([0-9a-f]+)` ", PAGE):
-        releases.setdefault(__version__, row[1])
+    for row in ROWS:
+        if row.version == __version__:
+            releases.setdefault(row.version, row.commit)
     return releases
 
 
@@ -33,25 +47,26 @@ def read_last_migration(version):
     return max(re.findall(r"""INSERT INTO "django_migrations" VALUES\(\d+,'webhooks_app','(\d{4})_""", dump))
 
 
-def test_each_release_has_its_commit_its_last_migration_and_its_command():
-    expected = []
-    for version, commit in reversed(list_named_releases().items()):
-        number = read_last_migration(version)
-        command = f"python manage.py migrate webhooks_app {number}"
-        expected.append(f"| {version} | `{commit}` | `{number}` | `{command}` |")
-    assert [line for line in PAGE.splitlines() if "migrate webhooks_app 0" in line] == expected
+def test_each_release_has_its_commit_and_its_last_migration():
+    releases = reversed(list_named_releases().items())
+    expected = [(version, commit, read_last_migration(version)) for version, commit in releases]
+    assert [(row.version, row.commit, row.migration) for row in ROWS] == expected
+
+
+def test_releases_are_listed_newest_first():
+    days = [date.fromisoformat(row.date) for row in ROWS]
+    assert days == sorted(days, reverse=True)
 
 
 def test_changelog_dates_each_release_and_only_a_release_has_its_version():
-    headings = re.findall(r"(?m)^## (.*)", (ROOT / "CHANGELOG.md").read_text())
-    dates = dict(re.fullmatch(r"(\S+) \((\S+)\)", heading).groups() for heading in headings)
-    current = __version__.removesuffix(".dev0")
-    earlier = [version for version in reversed(RELEASES) if version != __version__]
-    assert list(dates) == [current, *earlier]
-    if current != __version__:
-        assert dates.pop(current) == "unreleased"
-    days = [date.fromisoformat(text) for text in dates.values()]
-    assert days == sorted(days, reverse=True)
+    sections = re.findall(r"(?m)^## (\d\S+) \((\S+)\)$", (ROOT / "CHANGELOG.md").read_text())
+    (version, day), *earlier = sections
+    assert version == __version__.removesuffix(".dev0")
+    assert (day == "unreleased") == (version != __version__)
+    # The changelog ends with the steps for the oldest releases, which have no sections of their own.
+    listed = [(row.version, row.date) for row in ROWS if row.version != version]
+    assert earlier
+    assert earlier == listed[: len(earlier)]
 
 
 def test_changed_package_does_not_keep_the_version_of_a_named_release():

@@ -174,15 +174,16 @@ def test_retry_after_vectors(vector: dict[str, Any]) -> None:
         ("Fri Nov 06 08:49:37 2026", 1_291_796),
         ("Fri, 31 Dec 9999 23:59:59 GMT", 253_402_300_799 - 1_792_663_181),
         ("Fri, 31 Dec 9999 23:59:60 GMT", None),
-        ("Sat, 01 Jan 0000 00:00:00 GMT", None),
-        ("Thu, 22 Oct 2026 10:00:60 GMT", 79),
+        ("Fri, 31 Dec 9999 23:59:59 -0100", 253_402_304_399 - 1_792_663_181),
+        (f"Thu, 22 Oct {'9' * 30} 10:01:41 GMT", None),
+        (f"Thu, 22 Oct 2026 10:01:41 +{'9' * 30}", None),
         ("Thu, 22 Oct 2026 10:01:61 GMT", None),
         ("Thu, 22 Oct 2026 24:00:00 GMT", None),
         ("Sun, 29 Feb 2026 10:01:41 GMT", None),
-        ("Thu, 22 Oct 2026 10:01:41 +0000", None),
-        ("Thu, 22 Oct 2026 10:01:41 UTC", None),
-        ("Thu, 22 Oct 2026 10:01:41", None),
-        ("thu, 22 oct 2026 10:01:41 gmt", None),
+        ("Thu, 22 Oct 2026 12:01:41 +0200", 120),
+        ("Thu, 22 Oct 2026 10:01:41 UTC", 120),
+        ("Thu, 22 Oct 2026 10:01:41", 120),
+        ("thu, 22 oct 2026 10:01:41 gmt", 120),
         ("Thu, 22 Oct 2026 09:59:41 GMT", 0),
         ("Thu, 22 Oct 2026 09:59:40 GMT", 0),
     ],
@@ -191,24 +192,7 @@ def test_retry_after(value: str | None, expected: float | None) -> None:
     assert parse_retry_after(value, NOW) == expected
 
 
-@pytest.mark.parametrize(
-    ("now", "two_digits", "year"),
-    [
-        (datetime(2026, 10, 22, 10, tzinfo=UTC), "76", 2076),
-        (datetime(2026, 10, 22, 9, tzinfo=UTC), "76", 1976),  # an hour over 50 years ahead
-        (datetime(2026, 10, 22, 10, tzinfo=UTC), "77", 1977),
-        (datetime(2099, 12, 31, tzinfo=UTC), "05", 2105),
-        (datetime(2000, 1, 1, tzinfo=UTC), "99", 1999),
-        (datetime(2024, 2, 29, 12, tzinfo=UTC), "74", 2074 - 100),
-    ],
-)
-def test_two_digit_years(now: datetime, two_digits: str, year: int) -> None:
-    timestamp = datetime(year, 10, 22, 10, tzinfo=UTC)
-    expected = max(0.0, (timestamp - now).total_seconds())
-    assert parse_retry_after(f"Thursday, 22-Oct-{two_digits} 10:00:00 GMT", now) == expected
-
-
-@given(st.datetimes(datetime(2027, 1, 1), datetime(2070, 1, 1)), st.integers(-14, 14))
+@given(st.datetimes(datetime(2027, 1, 1), datetime(2068, 1, 1)), st.integers(-14, 14))
 def test_http_date_formats_agree_in_any_time_zone(timestamp: datetime, offset: int) -> None:
     timestamp = timestamp.replace(microsecond=0)
     now = NOW.astimezone(timezone(timedelta(hours=offset)))

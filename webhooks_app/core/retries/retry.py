@@ -5,7 +5,8 @@ import hashlib
 import math
 import re
 from collections.abc import Iterable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 
 from ..chat.errors import CHAT_ERRORS, Effect
 from ..errors.brokers import CLOCK_DETAILS
@@ -166,28 +167,14 @@ def hash_fraction(text: str) -> float:
     return (int.from_bytes(digest[:8], "big") >> 11) / 2**53
 
 
-_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-_MONTH = rf"(?P<month>{'|'.join(_MONTHS)})"
-_DAY = "(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)"
-_LONG_DAY = "(?:Monday|Tuesday|Wednesday|Thursday|Friday|Saturday|Sunday)"
-_TIME = "(?P<hour>[01][0-9]|2[0-3]):(?P<minute>[0-5][0-9]):(?P<second>[0-5][0-9]|60)"
-# IMF-fixdate, rfc850-date, asctime-date: RFC 9110 §5.6.7, case-sensitive, ASCII digits only.
-_HTTP_DATES = tuple(
-    re.compile(pattern)
-    for pattern in (
-        rf"{_DAY}, (?P<day>[0-9]{{2}}) {_MONTH} (?P<year>[0-9]{{4}}) {_TIME} GMT",
-        rf"{_LONG_DAY}, (?P<day>[0-9]{{2}})-{_MONTH}-(?P<year>[0-9]{{2}}) {_TIME} GMT",
-        rf"{_DAY} {_MONTH} (?P<day>[0-9]{{2}}| [0-9]) {_TIME} (?P<year>[0-9]{{4}})",
-    )
-)
 _DELTA_SECONDS = re.compile("[0-9]+")
 
 
 def parse_retry_after(value: str | None, now: datetime) -> float | None:
     """Return a Retry-After header as seconds from ``now`` (timezone-aware), or 0 for a time in the past.
 
-    The value must be digits or one of the three HTTP date formats (RFC 9110 §10.2.3). Return None if it is
-    missing, invalid or too large for a float. The caller applies the policy's maximum.
+    The value must be digits or a date (RFC 9110 §10.2.3), which is in UTC unless it has a known zone. Return
+    None if it is missing, invalid or too large for a float. The caller applies the policy's maximum.
     """
     if value is None:
         return None
@@ -195,32 +182,11 @@ def parse_retry_after(value: str | None, now: datetime) -> float | None:
     if _DELTA_SECONDS.fullmatch(text):
         seconds = float(text)
         return seconds if math.isfinite(seconds) else None
-    retry_at = _parse_http_date(text, now)
-    return None if retry_at is None else max(0.0, (retry_at - now).total_seconds())
-
-
-def _parse_http_date(text: str, now: datetime) -> datetime | None:
-    result = next((match for pattern in _HTTP_DATES if (match := pattern.fullmatch(text))), None)
-    if result is None:
-        return None
-    month = _MONTHS.index(result["month"]) + 1
-    day, hour, minute, second = (int(result[part]) for part in ("day", "hour", "minute", "second"))
-    year = int(result["year"])
-    if len(result["year"]) == 2:
-        year = _expand_year(year, (month, day, hour, minute, second), now.astimezone(UTC))
     try:
-        # The seconds are added separately because datetime rejects a leap second (60).
-        return datetime(year, month, day, hour, minute, tzinfo=UTC) + timedelta(seconds=second)
+        retry_at = parsedate_to_datetime(text)
     except (ValueError, OverflowError):
         return None
-
-
-def _expand_year(two_digits: int, date_and_time: tuple[int, ...], now: datetime) -> int:
-    """Expand a two-digit year to the latest year at most 50 years after ``now`` (RFC 9110 §5.6.7)."""
-    latest_allowed = (now.year + 50, *now.timetuple()[1:6])
-    century = now.year - now.year % 100
-    years = (century + 100 + two_digits, century + two_digits, century - 100 + two_digits)
-    return next(year for year in years if (year, *date_and_time) <= latest_allowed)
+    return max(0.0, (retry_at.replace(tzinfo=retry_at.tzinfo or UTC) - now).total_seconds())
 
 
 # The start and end of a period that does not count toward the retry window, such as a pause. Both are Unix

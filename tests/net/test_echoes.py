@@ -72,6 +72,23 @@ def test_unsearchable_body_is_not_stored(serve, transport_to):
     assert transport_to(server).post(request_to(server, secrets=(SECRET,))).body == NOTE
 
 
+@pytest.mark.parametrize("charset", ["utf-16", "utf-32-be", "cp037", "IBM500", "utf-7", "shift_jis"])
+def test_body_is_searched_after_it_is_decoded(serve, transport_to, charset):
+    secret = "Tk9~x7~Qz81"
+    echo, harmless = (f"You sent {text}.".encode(charset) for text in (secret, "nothing"))
+    header = f"Content-Type: text/plain; charset={charset}"
+    server = serve(answers(reply("400 Bad", echo, header), reply("400 Bad", harmless, header)))
+    transport = transport_to(server)
+    request = request_to(server, secrets=(secret,))
+    assert [transport.post(request).body for _ in range(2)] == [NOTE, harmless]
+
+
+@pytest.mark.parametrize("charset", ["utf-16", "cp037", "hex", "rot13", "zlib", "idna", "unicode_escape"])
+def test_wrong_charset_does_not_hide_a_secret(serve, transport_to, charset):
+    server = serve(answers(reply("400 Bad", SECRET.encode(), f"Content-Type: text/plain; charset={charset}")))
+    assert transport_to(server).post(request_to(server, secrets=(SECRET,))).body == NOTE
+
+
 def test_only_priority_headers_are_stored_if_too_large_to_search(serve, transport_to):
     """Searching twenty long headers for twenty secrets would block other requests for seconds."""
     secrets = tuple("a" * 4_000 + f"b{n}" for n in range(20))

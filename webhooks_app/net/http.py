@@ -88,7 +88,7 @@ class HttpTransport:
         response = self._send_with_retry(prepared, budget)
         secrets = get_secret_fragments(request.secrets)
         headers = sanitize_headers(response.headers.items(), secrets)
-        body = read_body(response, budget, request.reply_bytes, secrets)
+        body = read_body(response, budget, request.reply_bytes, secrets, headers=headers)
         return AttemptResult(
             error=get_status_error(response.status),
             http_status=response.status,

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ..core.addresses.ssrf import Refused
-from ..core.text.charsets import find_codec
+from ..core.text.charsets import ALL_CODECS, convert_to_utf8
 from ..core.text.untrusted import (
     MAX_SEARCH_BYTES,
     REDACTED_RESPONSE,
@@ -242,9 +242,9 @@ def sanitize_headers(
 
 
 def _rank_header(header: tuple[str, str]) -> tuple[bool, bool]:
-    """Sort the priority headers first, and then a Content-Type without which the body is unreadable."""
-    name, value = header
-    return name.lower() not in _PRIORITY_HEADERS, find_codec(name, value) is None
+    """Sort the priority headers first, and then Content-Type, without which a body can be unreadable."""
+    name = header[0].lower()
+    return name not in _PRIORITY_HEADERS, name != "content-type"
 
 
 def _redact(text: str, secrets: Sequence[SecretFragment]) -> str:
@@ -259,7 +259,14 @@ def _measure_headers(headers: Sequence[tuple[str, str]]) -> int:
     return sum(len(name) + len(value) for name, value in headers)
 
 
-def read_body(response: Any, budget: Budget, max_bytes: int, secrets: Sequence[SecretFragment] = ()) -> Body:
+def read_body(
+    response: Any,
+    budget: Budget,
+    max_bytes: int,
+    secrets: Sequence[SecretFragment],
+    *,
+    headers: Sequence[tuple[str, str]],
+) -> Body:
     """Read up to `max_bytes` of the raw body. The connection is reused only if the whole body was read.
 
     If the request contains `secrets`, the body is stored only if it is complete, is not compressed and
@@ -285,6 +292,7 @@ def read_body(response: Any, budget: Budget, max_bytes: int, secrets: Sequence[S
         data,
         max_bytes,
         secrets,
+        headers,
         is_complete=is_complete,
         is_compressed="content-encoding" in response.headers,
         error_detail=error_detail,
@@ -300,15 +308,28 @@ def sanitize_body(
     data: bytearray,
     max_bytes: int,
     secrets: Sequence[SecretFragment],
+    headers: Sequence[tuple[str, str]],
     *,
     is_complete: bool,
     is_compressed: bool,
     error_detail: str,
 ) -> Body:
-    """Return the part of a body that can be stored, or a placeholder if it might contain a secret."""
-    if secrets and (not is_complete or is_compressed or may_contain_secret(bytes(data), secrets)):
+    """Return the part of a body that can be stored, or a placeholder if it might contain a secret.
+
+    `headers` are the sanitized headers, which are stored with the body and declare its charset.
+    """
+    if secrets and (not is_complete or is_compressed or _may_echo_secret(bytes(data), headers, secrets)):
         return Body(REDACTED_RESPONSE.encode()[:max_bytes], complete=False)
     return Body(bytes(data[:max_bytes]), is_complete and len(data) <= max_bytes, error_detail)
+
+
+def _may_echo_secret(
+    data: bytes, headers: Sequence[tuple[str, str]], secrets: Sequence[SecretFragment]
+) -> bool:
+    """Search the decoded body, and also the raw one, because the declared charset can be wrong."""
+    return any(
+        may_contain_secret(form, secrets) for form in {data, convert_to_utf8(data, headers, ALL_CODECS)}
+    )
 
 
 def _read_into(response: Any, data: bytearray, max_bytes: int, budget: Budget) -> bool:

@@ -364,10 +364,12 @@ class Transfer:
                 return failure
             return AttemptResult(error=error, detail=detail, duration_ms=self.duration_ms(), target_ip=peer)
         secrets = get_secret_fragments(self.request.secrets) if self.request.secrets else []
+        headers = sanitize_headers(self.headers, secrets)
         body = sanitize_body(
             self.body,
             self.request.reply_bytes,
             secrets,
+            headers,
             is_complete=self.headers_complete and not code and not self.is_truncated,
             is_compressed=bool(secrets)
             and any(name.lower() == "content-encoding" for name, _ in self.headers),
@@ -381,7 +383,7 @@ class Transfer:
             detail=body.error_detail,
             duration_ms=self.duration_ms(),
             target_ip=peer,
-            headers=sanitize_headers(self.headers, secrets),
+            headers=headers,
             body=body.data,
             body_complete=body.complete,
         )

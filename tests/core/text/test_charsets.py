@@ -7,7 +7,7 @@ import pkgutil
 import pytest
 
 from webhooks_app.core.text.charsets import convert_to_utf8
-from webhooks_app.core.text.untrusted import REDACTED_RESPONSE
+from webhooks_app.core.text.untrusted import REDACTED_RESPONSE, get_secret_fragments, may_contain_secret
 
 
 def convert(body: bytes, parameters: str) -> bytes:
@@ -19,22 +19,13 @@ def convert(body: bytes, parameters: str) -> bytes:
     [
         ("; charset=iso-8859-1", "latin-1", "Ungültige Größe"),
         ("; charset=iso-8859-1", "latin-1", "café"),
-        ("; charset=iso-8859-1", "cp1252", "“5 €”"),
         (';level=1;CharSet="Windows-1251" ; a=b', "cp1251", "Ошибка"),
         ("; charset=KOI8-U", "koi8_u", "Помилка"),
-        ("; charset=Shift_JIS", "cp932", "①署名が無効です"),
-        ("; charset=Windows-31J", "cp932", "署名"),
-        ("; charset=windows-874", "cp874", "ผิดพลาด"),
-        ("; charset=gb2312", "gbk", "簽名无效"),
+        ("; charset=Shift_JIS", "shift_jis", "署名が無効です"),
+        ("; charset=gb2312", "gb2312", "签名无效"),
         ("; charset=iso-2022-jp", "iso2022_jp", "署名"),
         ("; charset=utf-16", "utf-16", "Größe"),
         ("; charset=UTF-16BE", "utf-16-be", "Größe"),
-        # Servers often declare a default that is wrong.
-        ("; charset=iso-8859-1", "utf-8", "Größe"),
-        ("; charset=us-ascii", "utf-8", "Größe"),
-        ("; charset=windows-1251", "utf-8", "Ошибка"),
-        ("; charset=shift_jis", "utf-8", "署名が無効です"),
-        ("; charset=utf-16", "utf-8", '{"error": "invalid"}'),
         ("; charset=utf-16", "utf-8", REDACTED_RESPONSE),
         ("; charset=utf-16", "utf-8", REDACTED_RESPONSE[:32]),
     ],
@@ -47,7 +38,7 @@ def test_text_is_readable(parameters, codec, text):
     "charset",
     [
         *("", "utf-8", "klingon", "\0", "ü", "x" * 500, "aliases", "a.b"),
-        *("base64", "rot13", "zlib", "idna", "punycode", "undefined", "charmap"),
+        *("base64", "hex", "rot13", "zlib", "idna", "punycode", "undefined", "charmap"),
         *("unicode_escape", "raw_unicode_escape", "utf-7", "cp037"),
     ],
     ids=lambda charset: ascii(charset[:20]),
@@ -57,6 +48,26 @@ def test_other_charsets_leave_the_body_unchanged(charset):
     assert convert(body, f"; charset={charset}") == body
 
 
+@pytest.mark.parametrize("parameters", ["; charset*=a; charset*0=b", f"; charset*{'1' * 5000}=a"], ids=len)
+def test_malformed_header_leaves_the_body_unchanged(parameters):
+    assert convert(b"\xff", parameters) == b"\xff"
+
+
+def test_stored_secret_that_its_bytes_hide_is_not_made_readable():
+    secret = "Tk9~x7Qz81"
+    fragments = get_secret_fragments([secret])
+    hidden_in = set()
+    for module in pkgutil.iter_modules(encodings.__path__):
+        try:
+            body = secret.encode(module.name)
+        except (LookupError, UnicodeError):
+            continue
+        if not may_contain_secret(body, fragments):
+            hidden_in.add(module.name)
+            assert convert(body, f"; charset={module.name}") == body, module.name
+    assert hidden_in >= {"cp037", "utf_7"}
+
+
 def test_unknown_names_are_not_looked_up():
     """Python would remember each of them."""
     names = []
@@ -64,6 +75,7 @@ def test_unknown_names_are_not_looked_up():
     codecs.register(search)
     try:
         convert(b"text", "; charset=never-seen")
+        convert(b"text", "; charset*=never-seen-either''utf-8")
     finally:
         codecs.unregister(search)
     assert names == []
@@ -71,7 +83,6 @@ def test_unknown_names_are_not_looked_up():
 
 def test_truncated_character_is_replaced():
     assert convert("署名".encode("cp932")[:-1], "; charset=shift_jis").decode() == "署\ufffd"
-    assert convert("Größ".encode()[:-1], "; charset=latin1").decode(errors="replace") == "Grö\ufffd"
 
 
 def test_every_codec_gives_valid_utf8_or_the_original():

@@ -1,83 +1,33 @@
 """Read a response body in the charset that its Content-Type header declares."""
 
-import codecs
-import encodings
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from email.message import Message
+from encodings import normalize_encoding
 from encodings.aliases import aliases
 from typing import Final
 
 from .untrusted import REDACTED_RESPONSE
 
-_CHARSET: Final = re.compile(r""";[ \t]*charset=["']?([a-z0-9_:-]{1,40})""", re.IGNORECASE)
-# Common names that Python does not know.
-_ALIASES: Final = {"windows-31j": "cp932", "x-sjis": "cp932", "windows-874": "cp874", "x-gbk": "gbk"}
 # Python remembers each name that is looked up, so a receiver's own inventions must not be.
-_KNOWN_NAMES: Final = frozenset({*aliases, *aliases.values(), *_ALIASES.values(), "koi8_u"})
-# Browsers read these charsets as their supersets, so servers rely on that.
-_SUPERSETS: Final = {
-    "iso8859-1": "cp1252",
-    "shift_jis": "cp932",
-    "gb2312": "gb18030",
-    "gbk": "gb18030",
-    "euc_kr": "cp949",
-}
-# UTF-8 is the default, and includes ASCII. The others are escaping schemes or internal codecs of Python.
-_IGNORED_CODECS: Final = frozenset(
-    {
-        "utf-8",
-        "utf-8-sig",
-        "ascii",
-        "utf-7",
-        "idna",
-        "punycode",
-        "unicode-escape",
-        "raw-unicode-escape",
-        "charmap",
-    }
-)
+ALL_CODECS: Final = frozenset({*aliases.values(), "koi8_u"}) - {"utf_8"}
+# A stored body may not have been searched for secrets in EBCDIC or UTF-7, so these are never shown decoded.
+_SHOWN_CODECS: Final = ALL_CODECS - {"cp037", "cp273", "cp424", "cp500", "cp1026", "cp1140", "utf_7"}
 
 
-def convert_to_utf8(body: bytes | memoryview, headers: Iterable[Sequence[str]]) -> bytes:
-    """Return a body in UTF-8, or unchanged if the headers declare no other supported charset."""
+def convert_to_utf8(
+    body: bytes | memoryview, headers: Iterable[Sequence[str]], codecs: Collection[str] = _SHOWN_CODECS
+) -> bytes:
+    """Return a body in UTF-8, or unchanged if the headers do not declare one of the codecs."""
     data = bytes(body)
-    codec = next(filter(None, (find_codec(name, value) for name, value in headers)), None)
-    is_placeholder = REDACTED_RESPONSE.encode().startswith(data)
-    if codec is None or is_placeholder or _is_mislabeled_utf8(data, codec):
+    if REDACTED_RESPONSE.encode().startswith(data):
         return data
+    message = Message()
+    message["Content-Type"] = next((value for name, value in headers if name.lower() == "content-type"), "")
     try:
-        return data.decode(codec, "replace").encode(errors="replace")
-    except (ValueError, RuntimeError):  # The ISO 2022 codecs can fail despite "replace".
+        # `get_content_charset()` would look up the name in a parameter such as `charset*=name''`.
+        charset = normalize_encoding(str(message.get_param("charset", "")).lower())
+        codec = aliases.get(charset, charset)
+        return data.decode(codec, "replace").encode(errors="replace") if codec in codecs else data
+    except (LookupError, RuntimeError, TypeError, ValueError):
+        # The header is malformed, the codec is not for text, or it fails despite "replace", as ISO 2022 can.
         return data
-
-
-def find_codec(name: str, value: str) -> str | None:
-    """Return the codec if a header is a Content-Type with a supported charset other than UTF-8."""
-    match = _CHARSET.search(value) if name.lower() == "content-type" else None
-    if match is None:
-        return None
-    charset = _ALIASES.get(match[1].lower(), match[1].lower())
-    if encodings.normalize_encoding(charset) not in _KNOWN_NAMES:
-        return None
-    try:
-        codec = codecs.lookup(charset).name
-        # This excludes EBCDIC, in which an echoed secret is not detected.
-        is_supported = codec not in _IGNORED_CODECS and (
-            codec.startswith(("utf-16", "utf-32")) or b"Az09".decode(codec) == "Az09"
-        )
-    except (LookupError, ValueError):  # The name is unknown, or is that of a codec such as Base64.
-        return None
-    return _SUPERSETS.get(codec, codec) if is_supported else None
-
-
-def _is_mislabeled_utf8(data: bytes, codec: str) -> bool:
-    """Return whether data is UTF-8, whose last character may be truncated.
-
-    Many servers declare their default charset, whatever they send.
-    """
-    try:
-        text = codecs.getincrementaldecoder("utf-8")().decode(data)
-    except UnicodeDecodeError:
-        return False
-    # UTF-16 and UTF-32 encode an ASCII character with NULs. ISO 2022 encodes every character in ASCII.
-    return bool(text) and "\0" not in text if codec.startswith(("utf-16", "utf-32")) else not text.isascii()

@@ -116,6 +116,18 @@ def test_every_run_lists_what_is_missing(svix: SvixMock, route: str, body: Any, 
     assert [row.state.enabled for row in endpoints.list()] == states
 
 
+def test_netrc_does_not_replace_the_token(svix: SvixMock, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+    (tmp_path / "netrc").write_text("default login someone password something")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    assert load(svix).code == 0
+
+
+def test_redirect_is_not_followed(svix: SvixMock):
+    svix.failures = {"/app": [(307, {"Location": f"{svix.url}/elsewhere"})]}
+    assert "responded with 307" in load(svix).fault
+    assert svix.requests == ["/app"]
+
+
 def test_advanced_destinations_are_listed(svix: SvixMock):
     svix.routes[f"{svix.add_application()}/destination"] = [{"id": "sink_1"}]
     assert "sink_1: Svix's advanced destinations" in load(svix).out

@@ -2,6 +2,7 @@
 
 import json
 from io import StringIO
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,7 +27,9 @@ def respond(connection: Connection) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPatch):
+def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+    (tmp_path / "netrc").write_text("default login someone password something")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
     new_key = create_api_key(
         OPERATOR, scope="tenant", scope_id="acme", permissions=["events:write", "webhooks:read"]
     )
@@ -46,6 +49,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
     first, second = receiver.requests
     head = dict(line.split(": ", 1) for line in first[0].decode().split("\r\n")[1:] if line)
     headers = {name.lower(): value for name, value in head.items()}
+    assert "authorization" not in headers
     event = standardwebhooks.Webhook(SECRET).verify(first[1], headers)
     assert (event["type"], event["data"], event["tenant_id"]) == ("order.paid", {"n": 1}, "acme")
     assert json.loads(second[1])["id"] != event["id"]

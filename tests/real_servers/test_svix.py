@@ -101,10 +101,11 @@ def server():
         yield svix
 
 
-def fetch_with_host_names(*arguments):
+def fetch_with_host_names(*arguments, **options):
     """Replace the receiver's address. Svix must not look up names, but the app accepts only names."""
-    response = fetch(*arguments)
-    return response._replace(body=response.body.replace(b"127.0.0.1", b"localhost"))
+    response = fetch(*arguments, **options)
+    response._content = response.content.replace(b"127.0.0.1", b"localhost")
+    return response
 
 
 @pytest.fixture

@@ -8,19 +8,19 @@ import re
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from http import HTTPStatus
-from http.client import HTTPException
 from time import sleep
 from typing import Any, Final
 from urllib.parse import urlencode
 
 from ..core.retries.retry import parse_retry_after
-from ..net.plain import Response, fetch
+from ..net.plain import RequestException, Response, fetch
 from .records import SourceError
 
 PAGE_SIZE: Final = 250
 RETRY_DELAYS_SECONDS: Final = (1, 2, 4, 8, 16, 32, 60)
 MAX_RETRY_AFTER_SECONDS: Final = 900
 _REGIONS: Final = ("au", "ca", "eu", "in", "us")
+_HEADERS: Final = {"Accept": "application/json", "User-Agent": "django-webhooks-app"}
 
 
 class RequestRejected(SourceError):
@@ -46,11 +46,7 @@ class SvixClient:
         if not re.fullmatch(r"https?://([\w.-]+|\[[\da-fA-F:]+\])(:\d{1,5})?(/[\w./~%-]*)?", url, re.ASCII):
             raise SourceError("--svix-url must be a URL such as https://svix.example.com.")
         self._url = url.rstrip("/").removesuffix("/api/v1") + "/api/v1"
-        self._headers = {
-            "Authorization": f"Bearer {token}",
-            "Accept": "application/json",
-            "User-Agent": "django-webhooks-app",
-        }
+        self._token = token
         self._notify = notify
 
     def get(self, path: str, **required_types: type) -> dict[str, Any]:
@@ -60,12 +56,12 @@ class SvixClient:
         SourceError if the request fails or a field is missing or has another type.
         """
         response = self._send(path)
-        if response.status == HTTPStatus.UNAUTHORIZED:
+        if response.status_code == HTTPStatus.UNAUTHORIZED:
             raise SourceError("Svix rejected the API key. Check SVIX_AUTH_TOKEN and --svix-url.")
-        if response.status != HTTPStatus.OK:
-            raise RequestRejected(path, response.status)
+        if response.status_code != HTTPStatus.OK:
+            raise RequestRejected(path, response.status_code)
         try:
-            document = json.loads(response.body)
+            document = json.loads(response.content)
         except ValueError:
             document = None
         return _check_object(path, document, **required_types)
@@ -88,15 +84,15 @@ class SvixClient:
         delays = iter(RETRY_DELAYS_SECONDS)
         while True:
             try:
-                response = fetch("GET", self._url + path, self._headers)
-            except (OSError, HTTPException) as error:
-                cause = error if isinstance(error, OSError) else "invalid HTTP response"
-                problem, retry_after = f"Svix could not be reached ({cause})", 0.0
+                response = fetch("GET", self._url + path, _HEADERS, token=self._token)
+            except (RequestException, ValueError) as error:
+                problem = f"Svix could not be reached ({error})"
+                retry_after = 0.0
             else:
-                if response.status != HTTPStatus.TOO_MANY_REQUESTS and response.status < 500:
+                if response.status_code != HTTPStatus.TOO_MANY_REQUESTS and response.status_code < 500:
                     return response
-                problem = f"Svix responded with {response.status}"
-                retry_after = parse_retry_after(response.headers["Retry-After"], datetime.now(UTC)) or 0.0
+                problem = f"Svix responded with {response.status_code}"
+                retry_after = parse_retry_after(response.headers.get("Retry-After"), datetime.now(UTC)) or 0.0
             backoff = next(delays, None)
             if backoff is None or retry_after > MAX_RETRY_AFTER_SECONDS:
                 raise SourceError(f"{problem}. Run the command again later to continue.")

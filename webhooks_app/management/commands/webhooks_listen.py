@@ -19,7 +19,7 @@ from ...core.text.charsets import convert_to_utf8
 from ...core.text.trimming import trim
 from ...core.text.untrusted import escape_unprintable
 from ...core.validation import InvalidValue
-from ...net.plain import Unreachable, fetch, send_request
+from ...net.plain import RequestException, fetch
 from ..base import AppCommand
 
 API_KEY_VARIABLE = "WEBHOOKS_API_KEY"
@@ -89,7 +89,7 @@ class Command(AppCommand):
                     forwarded += 1
                 if forwarded == options["count"]:
                     return
-        except (Unreachable, ValueError) as error:
+        except (RequestException, ValueError) as error:
             raise CommandError(f"Could not read events from {api}: {error}") from None
         except KeyboardInterrupt:
             self.stdout.write("Stopped.")
@@ -105,9 +105,9 @@ class Command(AppCommand):
         }
         try:
             response = fetch("POST", receiver_url, {**headers, **dict(sign_request(request, [key]))}, body)
-            excerpt = convert_to_utf8(response.body[:100], response.headers.items()).decode(errors="replace")
-            result = f"{response.status} {excerpt}"
-        except Unreachable as error:
+            excerpt = convert_to_utf8(response.content[:100], response.headers.items())
+            result = f"{response.status_code} {excerpt.decode(errors='replace')}"
+        except RequestException as error:
             result = f"cannot be reached: {error}"
         self.stdout.write(escape_unprintable(f"{event['type']} {event['id']} → {result}"))
 
@@ -117,7 +117,7 @@ class _EventsClient:
 
     def __init__(self, base_url: str, api_key: str) -> None:
         self._base_url = base_url.rstrip("/")
-        self._headers = {"Authorization": f"Bearer {api_key}"}
+        self._api_key = api_key
 
     def poll_events(self) -> Iterator[dict[str, Any]]:
         """Yield events that are created from now on, oldest first, with their data."""
@@ -142,8 +142,8 @@ class _EventsClient:
             query["cursor"] = page["next_cursor"]
 
     def _get(self, path: str, **query: Any) -> dict[str, Any]:
-        status, body = send_request("GET", f"{self._base_url}/v1/{path}?{urlencode(query)}", self._headers)
-        response: dict[str, Any] = loads(body)
-        if status != 200:
-            raise ValueError(response.get("detail", f"status {status}"))
-        return response
+        response = fetch("GET", f"{self._base_url}/v1/{path}?{urlencode(query)}", {}, token=self._api_key)
+        document: dict[str, Any] = loads(response.content)
+        if response.status_code != 200:
+            raise ValueError(document.get("detail", f"status {response.status_code}"))
+        return document

@@ -132,7 +132,7 @@ UNCHANGED = [
     ],
 )
 def test_intended_value_is_stored(load: Any, column: str, cell: str, expected: Any):
-    result = load(write_row(**{column: cell}))
+    result = load(write_row(**{column: cell}), "--backslashes", "literal")
     assert result.code == 0, result
     assert "The value of" not in result.out
     assert read_stored(column) == expected
@@ -255,13 +255,9 @@ LAYOUTS = {
     ),
     "csv psql": "\n".join([BOXED[0][1:-1], RULE[1:-1], *(line[1:-1] for line in BOXED[1:]), "(2 rows)"]),
     "csv mysql table": "\n".join([RULE, BOXED[0], RULE, *BOXED[1:], RULE, "2 rows in set (0.00 sec)"]),
-    "csv mysql outfile": write_csv(TABLE, quoting=csv.QUOTE_ALL, doublequote=False, escapechar="\\").replace(
-        ',""', ",\\N"
-    ),
     "csv concatenated": "".join(
         "\ufeff" + write_csv([TABLE[0], row], quoting=csv.QUOTE_ALL) for row in TABLE[1:]
     ),
-    "csv encoded twice": CSV.encode("utf-8-sig").decode("cp1252"),
     "json dumpdata": json.dumps(FIXTURE),
     "json dumpdata lines": "\n\ufeff".join(map(json.dumps, FIXTURE)),
     "json page": json.dumps({"count": 2, "next": None, "previous": None, "results": ITEMS}),
@@ -300,11 +296,65 @@ def test_unusable_fixture(load: Any, change: dict[str, Any], cause: str):
     assert cause in load(json.dumps([FIXTURE[0], FIXTURE[1] | change]), source="json").fault
 
 
-def test_ignore_unknown_still_skips_the_columns_that_it_skipped_in_0_3(load: Any):
+def test_ignore_unknown_skips_only_unknown_columns(load: Any):
     content = write_row(source="The sales team", plan="gold", max_in_flight="3")
-    assert "The column source was skipped" in load(content, "--ignore-unknown", "--dry-run").out
-    assert load(content, "--ignore-columns", "Source, plan").code == 0
+    assert load(content, "--ignore-unknown", "--ignore-columns", "Source").code == 0
     assert read_stored("max_in_flight") == 3
+
+
+MYSQL_COLUMNS = ["url", "events", "tenant", "secret", "description", "channels", "filter"]
+# The same row in the output of `mysql --batch`, and of SELECT ... INTO OUTFILE with three sets of options.
+MYSQL_ROWS = {
+    "batch": (
+        "\t",
+        'https://a.customer.com/\t*\tCORP\\\\nina\tsé\\\\cr",et\\\\\tone\r\\ntwo\\tthree\tNULL\t'
+        '{"data.city": "Z\\\\u00fcrich"}\n',
+    ),
+    "tabs": (
+        "\t",
+        'https://a.customer.com/\t*\tCORP\\\\nina\tsé\\\\cr",et\\\\\tone\r\\\ntwo\\\tthree\t\\N\t'
+        '{"data.city": "Z\\\\u00fcrich"}\n',
+    ),
+    "commas": (
+        ",",
+        'https://a.customer.com/,*,CORP\\\\nina,sé\\\\cr"\\,et\\\\,one\r\\\ntwo\tthree,\\N,'
+        '{"data.city": "Z\\\\u00fcrich"}\n',
+    ),
+    "quoted": (
+        ",",
+        '"https://a.customer.com/","*","CORP\\\\nina","sé\\\\cr\\",et\\\\","one\\\r\ntwo\tthree",\\N,'
+        '"{\\"data.city\\": \\"Z\\\\u00fcrich\\"}"\r\n',
+    ),
+}
+
+
+@pytest.mark.parametrize("name", MYSQL_ROWS)
+def test_backslash_escapes_need_an_option(load: Any, name: str):
+    delimiter, row = MYSQL_ROWS[name]
+    content = f"{delimiter.join(MYSQL_COLUMNS)}\n{row}"
+    assert "--backslashes escape" in load(content, "--signing", "sha256").fault
+    assert not Endpoint.objects.exists()
+    assert load(content, "--signing", "sha256", "--backslashes", "escape").code == 0
+    assert list(map(read_stored, MYSQL_COLUMNS[2:])) == [
+        "CORP\\nina",
+        'sé\\cr",et\\',
+        "one\ntwo\tthree",
+        None,
+        {"data.city": "Zürich"},
+    ]
+
+
+def test_literal_backslashes_are_kept(load: Any):
+    content = write_row(secret="a\\\\b\\nc")
+    assert "--backslashes literal" in load(content).fault
+    assert load(content, "--backslashes", "literal").code == 0
+    assert read_stored("secret") == "a\\\\b\\nc"
+
+
+@pytest.mark.parametrize("arguments", [[], ["--backslashes", "escape"]])
+def test_backslash_that_starts_no_escape_is_kept(load: Any, arguments: list[str]):
+    assert load(write_row(secret="ab\\cd", channels="\\N"), *arguments).code == 0
+    assert (read_stored("secret"), read_stored("channels")) == ("ab\\cd", None)
 
 
 @pytest.mark.parametrize(("mode", "acknowledged"), [("snapshot", 1), ("fat", 1), ("thin", 0)])

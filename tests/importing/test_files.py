@@ -35,7 +35,6 @@ VARIANTS = {
     "csv byte order mark": delimited(";").encode("utf-8-sig"),
     "csv separator hint": "sep=;\r\n" + delimited(";"),
     "csv tabs": delimited("\t").encode("utf-16"),
-    "csv windows": CSV.encode("cp1252"),
     "csv macintosh": CSV.replace("\n", "\r"),
     "csv headings": HEADER.title().replace("_", " ") + "\n" + ROWS.replace("false", " FALSE\xa0"),
     "csv title": f"Webhooks; by URL,,\n\n{HEADER}\n,,,\n{ROWS}\n{HEADER}\n",
@@ -81,7 +80,6 @@ def test_file_variants(load: Any, name: str):
         ("the-first-shared-secret-of-acme", "${vault://hooks}", "SECRET_RESOLVER"),
         ("the-first-shared-secret-of-acme,sha256", "${vault://hooks},", "signing: is required"),
         (",acme,", ",None,", "or NULL"),
-        ("the-first", "ü", "--encoding"),
         ("sha256", "", "signing: is required"),
         ("sha256", "sha256 v1a", "signing: must list only"),
         ("true", "", "enabled: must be true or false"),
@@ -89,7 +87,7 @@ def test_file_variants(load: Any, name: str):
     ],
 )
 def test_invalid_row_is_listed_and_others_are_imported(load: Any, old: str, new: str, reason: str):
-    result = load(CSV.replace(old, new).encode("cp1252"))
+    result = load(CSV.replace(old, new))
     assert result.code == 1
     assert result.out.startswith("Not imported: line 2")
     assert reason in result.out.splitlines()[0]
@@ -102,15 +100,47 @@ def test_invalid_row_is_listed_and_others_are_imported(load: Any, old: str, new:
         ("csv", "", "empty"),
         ("csv", ROWS, "no header row"),
         ("csv", b"PK\x03\x04", "workbook"),
+        ("csv", CSV.encode("utf-8-sig") + b"\xe9", "mixes encodings"),
         ("csv", CSV + '3,"acme\n', "Line 4 is not valid CSV"),
         ("csv", CSV.replace("enabled", "deleted"), "unknown columns: deleted"),
         ("json", JSON[:-9], "not valid JSON"),
         ("json", '{"tenant": "a", "tenant": "b"}', 'two values for "tenant"'),
     ],
-    ids=list(range(7)),
+    ids=list(range(8)),
 )
 def test_malformed_file_imports_nothing(load: Any, source: str, content: str, reason: str):
     assert reason in load(content, source=source).fault
+    assert not Endpoint.objects.exists()
+
+
+@pytest.mark.parametrize(("source", "text"), [("csv", CSV), ("json", JSON)], ids=["csv", "json"])
+def test_other_encoding_must_be_named(load: Any, source: str, text: str):
+    content = text.encode("cp1252")
+    assert "--encoding cp1252" in load(content, source=source).fault
+    assert "--encoding" in load(content, "--encoding", "hex", source=source).fault
+    assert not Endpoint.objects.exists()
+    assert load(content, "--encoding", "cp1252", source=source).code == 0
+    assert_sample_was_imported()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_byte_order_mark_overrides_the_option(load: Any, encoding: str):
+    assert load(CSV.encode(encoding), "--encoding", "cp1251", "--ignore-unknown").code == 0
+    assert_sample_was_imported()
+
+
+def test_utf16_without_byte_order_mark(load: Any):
+    content = f"Список\n{CSV}".replace("Café, München", "").encode("utf-16-le")
+    assert "--encoding" in load(content).fault
+    assert load(content, "--encoding", "utf-16-le", "--dry-run").code == 0
+    assert load(CSV.encode("utf-16-be")).code == 0
+    assert_sample_was_imported()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_file_that_was_encoded_twice_is_rejected(load: Any, encoding: str):
+    content = CSV.encode("utf-8-sig").decode("cp1252").encode(encoding)
+    assert "encoded twice" in load(content, "--ignore-unknown").fault
     assert not Endpoint.objects.exists()
 
 

@@ -1,11 +1,11 @@
 """Read endpoints from CSV and JSON files, including files that were saved by a spreadsheet."""
 
+import codecs
 import csv
 import io
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
@@ -20,13 +20,8 @@ _DELIMITERS: Final = ",;\t|"
 _DECORATION: Final = re.compile(
     r"[-+|:,;\s]*---[-+|:,;\s]*|\(\d+ rows?( affected)?\)|\d+ rows? in set.*|\\\.|```\w*"
 )
-# The fields that version 0.3.0 of this package read. With --ignore-unknown, it skipped the columns for all
-# other fields, and a column such as `source` can have another meaning in a file that was written for it.
-_ALWAYS_READ: Final = frozenset(
-    "url external_id tenant_id partner_id secret existing_secrets signing description format policy method "  # noqa: SIM905
-    "environment ordering filter metadata rate_limit policy_overrides authentication events channels headers "
-    "identity_ids enabled disabled".split()
-)
+# The escapes of MySQL and of PostgreSQL's COPY, and the characters that they represent.
+_ESCAPES: Final = dict(zip("0bfnrtv", "\0\b\f\n\r\t\v", strict=True)) | {char: char for char in '\\"\n'}
 
 
 class FileOptions(NamedTuple):
@@ -36,15 +31,19 @@ class FileOptions(NamedTuple):
     ignore_unknown: bool = False
     ignore_columns: Collection[str] = ()
     verbatim: Collection[str] = ()
+    backslashes: str | None = None
 
 
 def read_csv(content: bytes, options: FileOptions) -> list[Record]:
     """Return a record for each row below the header. Raise SourceError if the file is malformed."""
-    text, is_encoding_guessed = _decode(content, options.encoding)
+    text = _decode(content, options.encoding)
+    if options.backslashes == "escape":
+        # MySQL escapes only the second character of a value's CRLF. The first would end the row.
+        text = re.sub(r"\r(?=\\[n\n])", "", text)
     # Files that were concatenated have several byte order marks.
     lines = [line.lstrip("\ufeff") for line in io.StringIO(text, newline=None)]
-    (_, headings), *rows = _read_table(lines)
-    skipped, warnings = _select_columns(filter(None, headings), options)
+    (_, headings), *rows = _read_table(lines, options.backslashes)
+    skipped = _select_columns(filter(None, headings), options)
     # Skip empty rows, and repeated header rows in files that were concatenated.
     rows = [
         (line_number, cells)
@@ -59,7 +58,6 @@ def read_csv(content: bytes, options: FileOptions) -> list[Record]:
     for line_number, cells in rows:
         pairs = [pair for pair in zip_longest(headings, cells, fillvalue="") if pair[0] not in skipped]
         record = build_record(f"line {line_number}", pairs, is_csv=True, verbatim=verbatim)
-        record.warnings += warnings
         if any(cells[len(headings) :]):
             record.errors = ["a value has no column heading; quote values that contain the delimiter"]
         elif any(cell and not heading for heading, cell in pairs) and not options.ignore_unknown:
@@ -69,85 +67,72 @@ def read_csv(content: bytes, options: FileOptions) -> list[Record]:
         if line_number == len(lines) and not lines[-1].endswith("\n") and any(headings[len(cells) :]):
             record.errors.append("the file ends in the middle of this row; export it again")
         records.append(record)
-    return _check_guessed_text(records) if is_encoding_guessed else records
+    return records
 
 
 def read_json(content: bytes, options: FileOptions) -> list[Record]:
     """Return a record for each endpoint in JSON or JSON Lines. Raise SourceError if the file is malformed."""
-    text, is_encoding_guessed = _decode(content, options.encoding)
-    items, has_more = find_items(text)
+    items, has_more = find_items(_decode(content, options.encoding))
     headings = (name for item in items if isinstance(item, dict) for name in item)
-    skipped, warnings = _select_columns(headings, options)
+    skipped = _select_columns(headings, options)
     verbatim = _find_verbatim_fields(options)
     records = []
     for number, item in enumerate(items, 1):
         if isinstance(item, dict):
             pairs = [pair for pair in item.items() if pair[0] not in skipped]
             records.append(build_record(f"item {number}", pairs, is_csv=False, verbatim=verbatim))
-            records[-1].warnings += warnings
         else:
             records.append(Record(f"item {number}", errors=["must be a JSON object"]))
     if has_more:
         records.append(
             Record("other pages", errors=["the file has only a part of the list; add the other pages"])
         )
-    return _check_guessed_text(records) if is_encoding_guessed else records
-
-
-def _decode(content: bytes, encoding: str | None) -> tuple[str, bool]:
-    """Return the text, and whether its encoding was guessed."""
-    # These bytes start a ZIP archive (including .xlsx), an .xls workbook and a gzip file.
-    if content.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b")):
-        raise SourceError("The file is a workbook or an archive. Save it as CSV or JSON.")
-    try:
-        text, is_encoding_guessed = content.decode(encoding or json.detect_encoding(content)), False
-    except (UnicodeError, LookupError):
-        if encoding:
-            raise SourceError(f"The file cannot be read with --encoding {encoding}.") from None
-        text, is_encoding_guessed = content.decode("cp1252", errors="replace"), True
-    if text.startswith("\xef\xbb\xbf"):  # A program has read UTF-8 with a byte order mark as Windows-1252.
-        try:
-            text = text.encode("cp1252").decode()
-        except UnicodeError:
-            text, is_encoding_guessed = text[3:], True
-    if not trim(text):
-        raise SourceError("The file is empty.")
-    # Remove the byte order mark, and the end-of-file character that some Windows programs append.
-    return text.lstrip("\ufeff").rstrip("\x1a"), is_encoding_guessed
-
-
-def _check_guessed_text(records: list[Record]) -> list[Record]:
-    """Report non-ASCII values in a file whose encoding was guessed.
-
-    A non-ASCII description causes only a warning. In any other field, such a value is an error, because a
-    wrongly decoded secret or ID would break delivery.
-    """
-    for record in records:
-        # `ascii()` and `repr()` differ only if the value contains non-ASCII text, at any depth.
-        for name in (name for name, value in record.fields.items() if ascii(value) != repr(value)):
-            if name == "description":
-                record.warnings.append(
-                    "The description was read as Windows-1252. If the file has another encoding, pass "
-                    "--encoding."
-                )
-            else:
-                record.errors.append(f"{name}: is not UTF-8; pass the encoding, such as --encoding cp1252")
     return records
 
 
-def _read_table(lines: list[str]) -> list[tuple[int, list[str]]]:
+def _decode(content: bytes, encoding: str | None) -> str:
+    """Return the file's text. A byte order mark takes precedence over `encoding`."""
+    # These bytes start a ZIP archive (including .xlsx), an .xls workbook and a gzip file.
+    if content.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b")):
+        raise SourceError("The file is a workbook or an archive. Save it as CSV or JSON.")
+    has_mark = content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    if has_mark or not encoding:
+        encoding = json.detect_encoding(content)
+    try:
+        # Remove the byte order mark, and the end-of-file character that some Windows programs append.
+        text = content.decode(encoding).lstrip("\ufeff").rstrip("\x1a")
+    except (UnicodeError, LookupError):
+        if has_mark:
+            raise SourceError("The file mixes encodings, or is truncated. Export it again.") from None
+        raise SourceError(
+            f"The file is not {encoding}. Pass its encoding, such as --encoding cp1252 for Excel on Windows."
+        ) from None
+    if text.startswith("\xef\xbb\xbf"):
+        raise SourceError(
+            "The file was encoded twice: a program has read its UTF-8 as Windows-1252. Export it again."
+        )
+    if not trim(text):
+        raise SourceError("The file is empty.")
+    return text
+
+
+def _read_table(lines: list[str], backslashes: str | None) -> list[tuple[int, list[str]]]:
     """Return the header row and the rows below it, with their line numbers."""
     header_index, delimiter = _find_header(lines)
-    try:
-        return list(_read_rows(lines, header_index, delimiter))
-    except SourceError:
-        # MySQL escapes a quotation mark with a backslash instead of doubling it.
-        unescaped = [
-            re.sub(r'\\(["\\])', lambda match: '""' if match[1] == '"' else "\\", line) for line in lines
+    escapes = _ESCAPES | {delimiter: delimiter}
+    if backslashes == "escape":
+        # The CSV reader only removes a backslash, so it would read \t as t, and \N as N.
+        lines = [
+            re.sub(r"(?s)\\(.)", lambda match: "\\" + escapes.get(match[1], match[0]), line) for line in lines
         ]
-        with suppress(SourceError):
-            return list(_read_rows(unescaped, header_index, delimiter))
-        raise
+    elif backslashes is None:
+        for line_number, line in enumerate(lines[header_index:], header_index + 1):
+            if any(f"\\{char}" in line for char in escapes):
+                raise SourceError(
+                    f"Line {line_number} has a backslash that could be an escape. Pass --backslashes escape "
+                    "if MySQL or the text format of COPY wrote the file, or else --backslashes literal."
+                )
+    return list(_read_rows(lines, header_index, delimiter, "\\" if backslashes == "escape" else None))
 
 
 def _find_header(lines: list[str]) -> tuple[int, str]:
@@ -159,13 +144,21 @@ def _find_header(lines: list[str]) -> tuple[int, str]:
         for delimiter in _DELIMITERS:
             names = {find_field(cell) for cell in line.split(delimiter)} - {None}
             if "url" in names and len(names) > 1:
+                if "\0" in line:
+                    raise SourceError(
+                        "The header row contains NUL. Pass the file's encoding, such as --encoding utf-16-le."
+                    )
                 return index, delimiter
     raise SourceError('The file has no header row with the columns "url" and "event_types".')
 
 
-def _read_rows(lines: list[str], header_index: int, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+def _read_rows(
+    lines: list[str], header_index: int, delimiter: str, escapechar: str | None
+) -> Iterator[tuple[int, list[str]]]:
     """Yield the number of the line on which each row starts, and the row's trimmed cells."""
-    reader = csv.reader(lines[header_index:], delimiter=delimiter, skipinitialspace=True, strict=True)
+    reader = csv.reader(
+        lines[header_index:], delimiter=delimiter, escapechar=escapechar, skipinitialspace=True, strict=True
+    )
     line_number = header_index + 1
     try:
         for cells in reader:
@@ -177,29 +170,21 @@ def _read_rows(lines: list[str], header_index: int, delimiter: str) -> Iterator[
         ) from None
 
 
-def _select_columns(headings: Iterable[str], options: FileOptions) -> tuple[set[str], list[str]]:
-    """Return the headings to skip, and warnings about them.
+def _select_columns(headings: Iterable[str], options: FileOptions) -> set[str]:
+    """Return the headings that --ignore-columns lists.
 
     Unknown columns are rejected by default, because ignoring one such as `deleted` could misdirect events.
     """
     ignored_names = {name.casefold() for name in options.ignore_columns}
     headings = set(headings)
     skipped = {heading for heading in headings if heading.casefold() in ignored_names}
-    if options.ignore_unknown:
-        optional = sorted(
-            heading for heading in headings - skipped if (find_field(heading) or "url") not in _ALWAYS_READ
-        )
-        return skipped.union(optional), [
-            f"The column {sanitize_name(heading)} was skipped. To import it, use --ignore-columns instead of "
-            "--ignore-unknown."
-            for heading in optional
-        ]
-    if unknown := sorted(map(sanitize_name, filter(is_unknown_heading, headings - skipped))):
+    unknown = sorted(map(sanitize_name, filter(is_unknown_heading, headings - skipped)))
+    if unknown and not options.ignore_unknown:
         raise SourceError(
             f"The file has unknown columns: {', '.join(unknown[:20])}. Rename them, or list them in "
             "--ignore-columns."
         )
-    return skipped, []
+    return skipped
 
 
 def _find_verbatim_fields(options: FileOptions) -> set[str]:

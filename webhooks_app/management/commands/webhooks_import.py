@@ -41,7 +41,7 @@ _FILE_OPTIONS: Final = (
 _SOURCE_OPTIONS: Final = {
     "svix": ("svix_url", "tenant_from"),
     "django-webhook": ("database",),
-    "csv": _FILE_OPTIONS,
+    "csv": (*_FILE_OPTIONS, "backslashes"),
     "json": _FILE_OPTIONS,
 }
 _STATUS_LABELS: Final = {
@@ -101,6 +101,11 @@ class Command(DatabaseCommand):
         add("--verbatim", help="Comma-separated headings of the columns to take exactly as written.")
         add("--ignore-unknown", action="store_true", help="Skip unknown columns.")
         add("--encoding", help="The file's encoding, such as cp1250. UTF-8 and UTF-16 are detected.")
+        add(
+            "--backslashes",
+            choices=["escape", "literal"],
+            help="What a backslash means in a CSV file. MySQL and the text format of COPY write escapes.",
+        )
 
     @sensitive_variables()
     def handle(self, *args: Any, **options: Any) -> None:
@@ -136,7 +141,10 @@ class Command(DatabaseCommand):
         read = read_csv if options["source"] == "csv" else read_json
         ignored = _split_headings(options["ignore_columns"])
         verbatim = _split_headings(options["verbatim"])
-        return read(content, FileOptions(options["encoding"], options["ignore_unknown"], ignored, verbatim))
+        file_options = FileOptions(
+            options["encoding"], options["ignore_unknown"], ignored, verbatim, options["backslashes"]
+        )
+        return read(content, file_options)
 
     def _import_all(self, records: Iterable[Record], importer: Importer) -> None:
         total_suffix = f" of {len(records):,}" if isinstance(records, Sized) else ""

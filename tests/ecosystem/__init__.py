@@ -8,8 +8,8 @@ these statements:
 2. A mirror built from the events equals the database, and no event has data that was never stored.
 3. Unrelated details, such as a read replica, do not change an event.
 4. The serializer can read what the project set on the instance, such as a field tracker.
-5. Each operation gives the events and the exception that it gave on each release since 0.4.0, unless
-   `differences.py` has a reason.
+5. Each operation gives the events and the exception that it gave on the previous release, unless it
+   is in `CHANGED` in `comparison.py`.
 
 The first four are also checked with DEFER_MODEL_EVENTS.
 
@@ -17,6 +17,6 @@ To run some packages alone, use `python -m tests.ecosystem parler wagtail`. Add 
 combination in `project/variants.py`, which takes three times as long.
 
 To add a package, pin it in `requirements.txt`, write a module in `cases`, and list that module in
-`PACKAGES` in `packages.py`. After you add or change a case, record the releases' results again with
+`PACKAGES` in `packages.py`. After you add or change a case, record the release's results again with
 `python -m tests.ecosystem.regenerate PACKAGE`.
 """

@@ -15,7 +15,6 @@ RELATIONS = {
     "generic relation": "notes",
 }
 FORWARD = ("foreign key", "one-to-one", "generic foreign key")
-REVERSE_ONE_TO_ONE = ("reverse one-to-one", "nested reverse one-to-one")
 TO_MANY = ("reverse foreign key", "many-to-many", "generic relation")
 STATES = (
     "not loaded",
@@ -46,7 +45,7 @@ OPTIONS = [
 ]
 OPERATIONS = ("create", "update", "delete")
 CALLERS = ("autocommit", "atomic", "admin")
-# What a `suppress_model_events()` block covers. The releases have no such block, so `CELLS` has none either.
+# What a `suppress_model_events()` block covers. The tests add these to a sample of `CELLS`.
 SUPPRESSIONS = ("all models", "the customer", "another model", "an earlier write")
 # The states that a form can produce. An "unsaved" inline is a new one that is marked for deletion.
 INLINE_STATES = {

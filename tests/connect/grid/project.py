@@ -3,7 +3,6 @@
 import json
 from contextlib import nullcontext
 from functools import partial
-from inspect import signature
 
 from django.apps import apps
 from django.conf import settings
@@ -53,8 +52,7 @@ def is_public(cell, customer):
 
 def build_arguments(cell):
     path = RELATIONS[cell.relation]
-    # A release runs the cell without an option that it does not have.
-    arguments = {name: True for name in cell.options if name in signature(connect_model).parameters}
+    arguments = dict.fromkeys(cell.options, True)
     if "related" in cell.options:
         arguments["related"] = [f"{path}__{get_children(cell)}" if "children" in cell.reader else path]
     if "condition" in cell.reader:

@@ -1,4 +1,4 @@
-"""Run cells, and record their outcomes on the releases. Never edit the files in `data`.
+"""Run cells, and record their outcomes on the previous release. Never edit the file in `data`.
 
 A record lists the distinct outcomes. For each situation, it then has the number of each cell's outcome.
 """
@@ -10,12 +10,12 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.compat.releases import ROOT, environment, extract_release
+from tests.compat.releases import PREVIOUS_RELEASE, ROOT, environment, extract_release
 
 from .cells import CELLS
 
 DATA = Path(__file__).with_name("data")
-VERSIONS = ("0.4.0", "0.5.0", "0.6.0", "0.11.0")
+RECORD = DATA / f"{PREVIOUS_RELEASE}.txt"
 
 
 class Outcome(NamedTuple):
@@ -44,18 +44,18 @@ def group_by_situation():
     return groups
 
 
-def write_record(version, outcomes):
+def write_record(outcomes):
     numbers = {}
     lines = []
     for situation, cells in group_by_situation().items():
         row = [numbers.setdefault(json.dumps(outcomes[cell]), len(numbers)) for cell in cells]
         lines.append(f"{situation}: {' '.join(map(str, row))}")
     legend = [f"{number}: {outcome}" for outcome, number in numbers.items()]
-    (DATA / f"{version}.txt").write_text("\n".join([*legend, *lines, ""]))
+    RECORD.write_text("\n".join([*legend, *lines, ""]))
 
 
-def read_record(version):
-    lines = dict(line.split(": ", 1) for line in (DATA / f"{version}.txt").read_text().splitlines())
+def read_record():
+    lines = dict(line.split(": ", 1) for line in RECORD.read_text().splitlines())
     return {
         cell: Outcome(*json.loads(lines[number]))
         for situation, cells in group_by_situation().items()
@@ -64,10 +64,12 @@ def read_record(version):
 
 
 def main():
-    for version in VERSIONS:
-        with tempfile.TemporaryDirectory() as directory:
-            extract_release(version, Path(directory))
-            write_record(version, run_cells(CELLS, Path(directory)))
+    with tempfile.TemporaryDirectory() as directory:
+        extract_release(PREVIOUS_RELEASE, Path(directory))
+        outcomes = run_cells(CELLS, Path(directory))
+    for path in DATA.glob("*.txt"):
+        path.unlink()
+    write_record(outcomes)
 
 
 if __name__ == "__main__":

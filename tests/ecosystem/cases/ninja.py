@@ -1,4 +1,4 @@
-"""A django-ninja schema is a serializer. Releases before 0.6.0 do not accept one."""
+"""A django-ninja schema is a serializer."""
 
 from django.db import models
 from ninja import Field, ModelSchema, NinjaAPI, Schema

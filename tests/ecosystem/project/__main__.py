@@ -9,8 +9,7 @@ from itertools import product
 import django
 from django.conf import settings
 
-from tests.ecosystem.comparison import compare, read_records, write_record
-from tests.ecosystem.differences import DIFFERENCES
+from tests.ecosystem.comparison import CHANGED, compare, read_record, write_record
 from tests.support.plugins import network
 
 
@@ -41,7 +40,7 @@ def record_release(module) -> int:
     for case, variant in product(module.CASES, DEFAULT_VARIANTS):
         records = record_variant(case, get_options(case, variant), variant.mode)
         results |= summarize_records(case, variant, records)
-    write_record(settings.RELEASE, settings.PACKAGE, results)
+    write_record(settings.PACKAGE, results)
     return 0
 
 
@@ -56,7 +55,7 @@ def check_working_tree(module) -> int:
         report.print(settings.PACKAGE)
         assert results.keys().isdisjoint(report.results), "Two cases have the same model and scenario."
         results |= report.results
-    faults = list(compare(results, read_records(settings.PACKAGE), DIFFERENCES.get(settings.PACKAGE, ())))
+    faults = list(compare(results, read_record(settings.PACKAGE), CHANGED.get(settings.PACKAGE, {})))
     for operation, message in faults:
         print(f"FAILED {settings.PACKAGE} {operation.scenario}, {operation.step!r}")
         print(f"  in: {operation.variant}\n  5: {message}\n")

@@ -49,7 +49,7 @@ class Case:
         needs_primary: Whether the package fails with a replica even without `connect_model()`. Only the
             reads of the serializer, the condition and the tenant are then routed to the replica.
         arguments: Further arguments of `connect_model()`, which take precedence over a variant's.
-        has_mirror: Whether statement 2 applies. If not, the comparison with the releases checks the events.
+        has_mirror: Whether statement 2 applies. If not, the comparison with the release checks the events.
     """
 
     model: type[models.Model]

@@ -98,8 +98,6 @@ def connect(case, options):
         "include_previous": options.only_if_changed,
         **case.arguments,
     }
-    if settings.RELEASE in ("0.4.0", "0.5.0"):
-        arguments.pop("use_loaded_relations", None)
     state.is_deferred = options.is_deferred
     if options.is_deferred:
         override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}).enable()

@@ -9,6 +9,18 @@ from typing import Any
 
 from tests.compat.releases import ROOT, extract_release, run_module
 
+# The modules that the simulations import, and their paths in the releases that have them elsewhere.
+MOVED_MODULES = {"runtime/ids.py": "webhooks_app.ids"}
+
+
+def prepare_release(version: str, directory: Path) -> None:
+    """Copy a release's package to a directory, and make its modules importable by their current paths."""
+    extract_release(version, directory)
+    for name, module in MOVED_MODULES.items():
+        path = directory / "webhooks_app" / name
+        if not path.exists():
+            path.write_text(f"import sys\nimport {module}\n\nsys.modules[__name__] = {module}\n")
+
 
 @dataclass(frozen=True, kw_only=True)
 class Grid:
@@ -37,7 +49,7 @@ class Grid:
 
     def write_record(self, version=None):
         with TemporaryDirectory() as folder:
-            extract_release(version or self.release, Path(folder))
+            prepare_release(version or self.release, Path(folder))
             outcomes = self.run_cells(self.cells, Path(folder))
         lines = [
             f"{cell} {json.dumps(outcome)}\n" for cell, outcome in outcomes.items() if outcome != self.default

@@ -56,4 +56,4 @@ def _check_rollback(**arguments: Any) -> None:
     """Import the check only when `migrate` runs."""
     from .migrations._rollback import check_plan
 
-    check_plan(arguments.get("plan") or [], arguments.get("apps"), arguments["using"])
+    check_plan(arguments.get("plan") or [], arguments["using"])

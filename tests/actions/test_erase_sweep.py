@@ -20,7 +20,6 @@ from tests.support.api.every import ALL, HOSTS
 from tests.support.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
 from tests.support.pipeline.receiver import Receiver, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import tenants
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import resend
@@ -246,20 +245,3 @@ def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[...,
 
     assert find_in_databases(PAYLOAD) == set()
     assert IdempotencyRecord.objects.count() == record_count > 0
-
-
-@pytest.mark.parametrize(
-    "start",
-    [lambda: erase(OPERATOR, identity_id="ann"), lambda: tenants.remove_tenant("acme")],
-    ids=["erase", "remove"],
-)
-def test_preview_that_an_earlier_release_stored_is_erased(start: Callable[[], object]):
-    IdempotencyRecord.objects.create(
-        path=f"/o/acme/api/v1/webhooks/{make_endpoint().public_id}/preview-filter",
-        body=PAYLOAD.encode(),
-        started_at=timezone.now(),
-        expires_at=timezone.now() + DAY,
-    )
-    start()
-    inline.run_jobs()
-    assert find_in_databases(PAYLOAD) == set()

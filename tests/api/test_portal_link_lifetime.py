@@ -16,7 +16,7 @@ from webhooks_app.models import ApiKey, AuditEntry, Endpoint, Tenant
 LINK = {"tenant_id": "a", "permissions": ["webhooks:manage"]}
 WAYS_TO_LOSE_ACCESS = {
     "revoked": lambda keys: revoke_api_key(OPERATOR, keys.get().public_id),
-    "revoked by an older version": lambda keys: keys.update(revoked_at=timezone.now()),
+    "revoked without its links": lambda keys: keys.update(revoked_at=timezone.now()),
     "expired": lambda keys: keys.update(expires_at=timezone.now() - timedelta(hours=1)),
     "deleted": lambda keys: keys.delete(),
     "tenant moved": lambda keys: Tenant.objects.filter(pk="a").update(partner_id="q"),

@@ -1,11 +1,14 @@
 """The data that 0.14.0 added: inbound events that fail or lack a handler, and a stalled subscription.
 
 It also has a portal link of each kind of creator. `fill_database()` and `fill_outbox()` run on the release,
-and `resume()` runs after the upgrade.
+and `resume()` runs after the upgrade. As a script, this module creates links, or uses those in its argument.
 """
 
+import json
+import sys
 from typing import Any
 
+import django
 from django.test import Client
 
 import webhooks_app
@@ -78,3 +81,8 @@ def resume(stored: dict[str, Any]) -> dict[str, Any]:
     User.objects.filter(username="staff").update(is_active=False)
     webhooks_app.revoke_portal_links(user="kim")
     return {"opened": opened, "sessions": sessions, "remaining": list_open_sessions(links)}
+
+
+if __name__ == "__main__":
+    django.setup()
+    print(json.dumps(resume(json.loads(sys.argv[1])) if sys.argv[1:] else fill_database()))

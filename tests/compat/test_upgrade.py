@@ -1,4 +1,8 @@
-"""Upgrade databases that the releases filled, then let a real worker finish their pending work."""
+"""Upgrade databases that the releases filled, then let a real worker finish their pending work.
+
+The previous release has two more cases, in which its own code uses the database. In `mixed`, it does so after
+the migrations and beside a new worker. In `rolled-back`, the migrations are reversed first.
+"""
 
 import json
 import subprocess
@@ -15,14 +19,20 @@ from tests.support.databases import made
 from tests.support.net.receiver import Receiver
 from webhooks_app.core.http.request_summary import parse_summary
 from webhooks_app.inbound import verify
+from webhooks_app.migrations._rollback import LAST_RELEASED_MIGRATION
 
 from .dumps import copied, read_tables, restore
-from .releases import DATA, RELEASES, ROOT, environment, run_module
+from .releases import DATA, PREVIOUS_RELEASE, RELEASES, ROOT, environment, run_module
 
 # The scheduled retries are due after this time.
 DOWNTIME = timedelta(minutes=10)
 WORKER_TIMEOUT = 120
-CASES = [f"{version}/{vendor}" for version in RELEASES for vendor in ("sqlite", "postgresql")]
+DROPPED_COLUMNS = {("endpointstate", "starved"), ("endpointstate", "woken_until")}
+VENDORS = ("sqlite", "postgresql")
+CASES = [
+    *(f"{version}/{vendor}" for version in RELEASES for vendor in VENDORS),
+    *(f"{PREVIOUS_RELEASE}/{vendor}+{mode}" for mode in ("mixed", "rolled-back") for vendor in VENDORS),
+]
 since_0_4 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.4.0/sqlite") :], indirect=True)
 since_0_5 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.5.0/sqlite") :], indirect=True)
 since_0_6 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.6.0/sqlite") :], indirect=True)
@@ -35,29 +45,36 @@ since_0_14 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.14.0/sqlite
 
 @pytest.fixture(scope="module", params=CASES)
 def upgrade(request, tmp_path_factory):
-    manifest_path = DATA / f"{request.param}.json"
+    dump_name, _, mode = request.param.partition("+")
+    source = request.getfixturevalue("previous_release") if mode else ROOT
+    manifest_path = DATA / f"{dump_name}.json"
     manifest = json.loads(manifest_path.read_text())
     with ExitStack() as stack:
-        if request.param.endswith("sqlite"):
+        if dump_name.endswith("sqlite"):
             url = f"sqlite:///{tmp_path_factory.mktemp('upgrade')}/db.sqlite3"
         else:
             url = stack.enter_context(made(request.getfixturevalue("postgres_url")))
         receiver = stack.enter_context(Receiver(status=204, keep_alive=False))
         project = {"database_url": url, "port": receiver.port}
         shift = datetime.now(UTC) - DOWNTIME - datetime.fromisoformat(manifest["filled_at"])
-        restore(url, DATA / f"{request.param}.sql.gz", shift=shift, port=receiver.port)
+        restore(url, DATA / f"{dump_name}.sql.gz", shift=shift, port=receiver.port)
         before = read_tables(url)
         run_module("django", "migrate", **project)
+        if mode == "rolled-back":
+            run_module("django", "migrate", "webhooks_app", LAST_RELEASED_MIGRATION, **project)
         after = read_tables(url)
         copy_url = stack.enter_context(copied(url))
-        results = json.loads(run_module("tests.compat.resume", str(manifest_path), **project))
-        run_worker(project)
+        results = json.loads(run_module("tests.compat.resume", str(manifest_path), source=source, **project))
+        run_workers(project, [source, ROOT] if mode == "mixed" else [source])
         if "waiting" in manifest:
             arguments = "tests.compat.waiting_work", json.dumps(manifest["waiting"]["pull"])
-            results["pulled"] = json.loads(run_module(*arguments, **project))
+            results["pulled"] = json.loads(run_module(*arguments, source=source, **project))
         requests = receiver.requests_by_name  # The copy's worker sends the same events again.
-        complaints = run_module("tests.compat.first_start", database_url=copy_url, port=receiver.port)
+        complaints = run_module(
+            "tests.compat.first_start", source=source, database_url=copy_url, port=receiver.port
+        )
         return SimpleNamespace(
+            mode=mode,
             before=before,
             after=after,
             final=read_tables(url),
@@ -68,19 +85,27 @@ def upgrade(request, tmp_path_factory):
         )
 
 
-def run_worker(project):
+def run_workers(project, sources):
+    """Run a worker with the code in each directory until the work is done."""
     command = [sys.executable, "-m", "django", "webhooks_run"]
     deadline = time.monotonic() + WORKER_TIMEOUT
-    with subprocess.Popen(command, cwd=ROOT, env=environment(**project)) as worker:
-        try:
-            idle_polls = 0
-            # The tables are not read in one snapshot, so a single idle poll can miss work in transit.
-            while idle_polls < 2 and worker.poll() is None and time.monotonic() < deadline:
-                time.sleep(0.2)
-                idle_polls = 0 if has_work(read_tables(project["database_url"])) else idle_polls + 1
-        finally:
-            worker.terminate()
-    assert idle_polls == 2, "The worker did not finish the pending work."
+    with ExitStack() as stack:
+        workers = []
+        for source in sources:
+            workers.append(
+                stack.enter_context(subprocess.Popen(command, cwd=source, env=environment(**project)))
+            )
+            stack.callback(workers[-1].terminate)
+        idle_polls = 0
+        # The tables are not read in one snapshot, so a single idle poll can miss work in transit.
+        while (
+            idle_polls < 2
+            and all(worker.poll() is None for worker in workers)
+            and time.monotonic() < deadline
+        ):
+            time.sleep(0.2)
+            idle_polls = 0 if has_work(read_tables(project["database_url"])) else idle_polls + 1
+    assert idle_polls == 2, "The workers did not finish the pending work."
 
 
 def has_work(tables):
@@ -103,7 +128,8 @@ def test_migrations_keep_every_stored_value(upgrade):
     assert all(upgrade.before[table] for table in ("attempt", "auditentry", "delivery", "job", "outboxentry"))
     for table, rows in upgrade.before.items():
         for row in rows:
-            assert any(row.items() <= kept.items() for kept in upgrade.after[table]), (table, row)
+            values = {name: row[name] for name in row if (table, name) not in DROPPED_COLUMNS}
+            assert any(values.items() <= kept.items() for kept in upgrade.after[table]), (table, row)
 
 
 def test_pending_events_arrive_exactly_once_and_in_order_where_required(upgrade):
@@ -221,7 +247,11 @@ def test_missed_events_are_counted_unless_they_were_dismissed(upgrade):
 
 @since_0_5
 def test_debouncing_keeps_the_newest_event_of_each_row(upgrade):
-    assert list_names(upgrade, "rows") == ["first-newer", "second-only"]
+    names = list_names(upgrade, "rows")
+    # The older event is due, so one worker can send it while the other fans out the newer one.
+    if upgrade.mode == "mixed" and "first-older" in names:
+        names.remove("first-older")
+    assert names == ["first-newer", "second-only"]
 
 
 @since_0_5

@@ -7,6 +7,13 @@ from typing import Any
 import pytest
 
 from tests.support.databases import Database, made, reached
+from webhooks_app.migrations._rollback import DISCARD_VARIABLE
+
+
+@pytest.fixture(autouse=True)
+def allow_deep_rollbacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the tests reverse any migration."""
+    monkeypatch.setenv(DISCARD_VARIABLE, "1")
 
 
 @pytest.fixture

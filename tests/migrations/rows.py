@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 VENDORS = [pytest.param("postgres", marks=pytest.mark.pg), "sqlite"]
-# The statements that version 0.1.0 runs against a newer schema.
+# These rows have only the columns of the first migration.
 ROWS = {
     "webhooks_app_endpoint": """(id, public_id, kind, url, method, description, events, policy,
         policy_overrides, headers, max_in_flight, environment, revision, created_at, updated_at)

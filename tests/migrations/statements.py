@@ -17,6 +17,7 @@ _SMALL = r'"webhooks_app_(?:endpoint|endpointstate|endpointsecret|tenant|partner
 _HARMLESS = [
     rf"ALTER TABLE \S+ {_ADDED}",
     rf"ALTER TABLE {_SMALL} {_ADDED} CHECK \([^;]*\)",
+    r'ALTER TABLE \S+ DROP COLUMN (?:IF EXISTS )?"\w+"(?: CASCADE)?',  # This changes only the catalog.
     r"ALTER TABLE \S+ (?:RE)?SET \([^)]*\)",
     # This affects only new rows.
     r'ALTER TABLE \S+ ALTER COLUMN "\w+" SET DEFAULT [^;]*',

@@ -10,7 +10,7 @@ from .statements import collected, harmful
 
 # Empty tables may be locked.
 FIRST = 1
-DROPPED = re.compile("DROP (COLUMN|TABLE|INDEX|CONSTRAINT)|^LOCK TABLE")
+DROPPED = re.compile("DROP (TABLE|INDEX|CONSTRAINT)")
 # This locks only the rows of canceled events.
 EXPIRES_CANCELLED = re.compile(r'UPDATE \S+ SET "expires_at" = \S+ WHERE \S+"cancelled_at" IS NOT NULL')
 EVENT = 'ALTER TABLE "webhooks_app_event"'
@@ -28,13 +28,13 @@ def test_later_migrations_do_not_block(postgres: Database):
 
 
 @pytest.mark.pg
-def test_reversing_does_not_block_except_to_drop_columns(postgres: Database):
+def test_reversing_does_not_block_except_to_drop_objects(postgres: Database):
     names = migrations()
     postgres.migrate()
     for name in reversed(names[FIRST - 1 : -1]):
         with collected(postgres.connection) as statements:
             postgres.migrate(name)
-        # Dropping a column changes only the catalog.
+        # Dropping a table, an index or a constraint changes only the catalog.
         others = [each for each in harmful(statements) if not DROPPED.search(each)]
         assert [each for each in others if not EXPIRES_CANCELLED.fullmatch(each)] == [], name
 

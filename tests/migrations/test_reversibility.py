@@ -42,7 +42,7 @@ def test_every_migration_can_be_reversed_and_reapplied(database: Database):
     assert database.schema() == after[names[-1]]
 
 
-def test_rows_survive_and_the_first_release_keeps_working(database: Database):
+def test_rows_survive_and_new_columns_need_no_value(database: Database):
     database.migrate(migrations()[0])
     for table in ROWS:
         database.run(insert(table, 1))
@@ -221,12 +221,13 @@ def test_migrations_lock_one_table_at_a_time_and_can_resume(postgres: Database):
 
 
 BARE = """
-import sys
+import os, sys
 sys.modules["psycopg"] = sys.modules["psycopg2"] = None
 import django
 django.setup()
 from django.core.management import call_command
 call_command("migrate", verbosity=0)
+os.environ["WEBHOOKS_DISCARD_ON_ROLLBACK"] = "1"
 call_command("migrate", "webhooks_app", "0001", verbosity=0)
 call_command("showmigrations", "webhooks_app", "--plan")
 """

@@ -4,14 +4,11 @@ from datetime import timedelta
 
 import pytest
 from django.core.checks import run_checks
-from django.core.management import CommandError
 from django.core.management.sql import emit_pre_migrate_signal
 from django.db import connections
-from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from tests.support.ops.scraping import scrape
-from tests.support.pipeline.driving import run_pipeline
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app.exceptions import OutboxError
 from webhooks_app.ops.doctor.database import check_databases
@@ -19,7 +16,6 @@ from webhooks_app.ops.doctor.finding import Level
 from webhooks_app.ops.doctor.flow import check_outbox, check_quarantine
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
-from webhooks_app.worker import inline
 
 from .shop import SHOP, committed, entries, execute
 
@@ -117,28 +113,6 @@ def test_admin_search_finds_events_in_the_outbox(admin_client):
     for text, reason in cases.items():
         page = admin_client.get("/admin/webhooks_app/delivery/", {"q": text}).text
         assert (page.count("No delivery: 1"), f"The event {reason}" in page) == (1, True), text
-
-
-@committed
-def test_rollback_stops_until_the_events_in_mysql_are_sent(receiver):
-    executor = MigrationExecutor(connections["default"])
-    apps = executor.loader.project_state().apps
-    plan = [(executor.loader.get_migration("webhooks_app", "0039_progress"), True)]
-
-    def check():
-        emit_pre_migrate_signal(0, False, "default", apps=apps, plan=plan)
-
-    endpoint = EndpointFactory()
-    (local,) = emit_for(endpoint, using="default")
-    (event,) = emit_for(endpoint, using=SHOP)
-    with pytest.raises(CommandError, match=f"wait for fan-out in the MySQL database 'shop': {event.id}\n"):
-        check()
-    inline.fan_out()
-    with pytest.raises(CommandError, match=f"pending deliveries .* 'shop': {event.id}\n") as raised:
-        check()
-    assert local.id not in str(raised.value)
-    run_pipeline()
-    check()
 
 
 @committed

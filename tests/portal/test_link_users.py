@@ -60,3 +60,21 @@ def test_invalid_user_is_rejected(user):
             call()
         assert [path for path, _ in caught.value.errors] == ["user"]
     assert not ApiKey.objects.exists()
+
+
+def test_link_keeps_its_user_without_the_audit_log():
+    link = create_portal_link("acme", user="jo")
+    AuditEntry.objects.all().delete()
+    client, _ = enter(link.url)
+    assert client.get("/portal/").status_code == 200
+    assert revoke_portal_links(user="jo") == 1
+    assert client.get("/portal/").status_code == 403
+
+
+def test_link_without_a_creator_is_rejected_and_revoked_with_any_users_links():
+    unopened = create_portal_link("acme")
+    client, _ = enter(create_portal_link("acme", user="jo").url)
+    ApiKey.objects.update(creator_kind=None, creator_id=None, is_personal=False)
+    assert Client().get(unopened.url).status_code == client.get("/portal/").status_code == 403
+    assert revoke_portal_links(user="kim") == 0
+    assert not ApiKey.objects.filter(revoked_at=None).exists()

@@ -13,10 +13,9 @@ import time
 from contextlib import nullcontext
 
 from django.db import OperationalError, migrations, router, transaction
+from django.db.migrations.state import ProjectState
 
 from webhooks_app.db.drivers import sqlstate
-
-from ._rollback import check_column
 
 LOCK_NOT_AVAILABLE = "55P03"
 TRIES_PER_WARNING = 10
@@ -153,18 +152,23 @@ class AddField(migrations.AddField):
         if not self.allow_migrate_model(connection.alias, model):
             return
         field = model._meta.get_field(self.name)
+        if schema_editor.collect_sql or has_column(schema_editor, model, field.column):
+            tables = _list_locked_tables(model, [field])
+            briefly(schema_editor, tables, lambda: schema_editor.remove_field(model, field))
 
-        def drop():
-            # A running process may have started to use the column since the whole plan was checked.
-            if connection.vendor == "postgresql":
-                schema_editor.execute(f"LOCK TABLE {schema_editor.quote_name(model._meta.db_table)}")
-            check_column(from_state.apps, connection, self)
-            schema_editor.remove_field(model, field)
 
-        if schema_editor.collect_sql:
-            schema_editor.remove_field(model, field)
-        elif has_column(schema_editor, model, field.column):
-            briefly(schema_editor, _list_locked_tables(model, [field]), drop)
+class RemoveField(migrations.RemoveField):
+    """Drop a column if it exists. Reversing the migration adds it again, without its values."""
+
+    def database_forwards(self, app_label, schema_editor, from_state, to_state):
+        self._invert(app_label, from_state).database_backwards(app_label, schema_editor, from_state, to_state)
+
+    def database_backwards(self, app_label, schema_editor, from_state, to_state):
+        self._invert(app_label, to_state).database_forwards(app_label, schema_editor, from_state, to_state)
+
+    def _invert(self, app_label: str, state: ProjectState) -> AddField:
+        field = state.models[app_label, self.model_name_lower].fields[self.name]
+        return AddField(self.model_name, self.name, field)
 
 
 class AlterField(migrations.AlterField):

@@ -6,15 +6,10 @@ from django.core.exceptions import ValidationError
 from django.core.validators import MaxValueValidator, MinValueValidator
 from django.db import models
 from django.db.models import Q
-from django.db.models.expressions import RawSQL
 
 from ..core.json import stored_json
 from ..core.retries.rate import MAX_BURST, MAX_PER_SECOND, MIN_PER_SECOND
 from .tolerant_json import TolerantJsonModel
-
-# A filter for the idempotency records of filter previews, which releases up to 0.6.0 stored. SQLite would not
-# use the partial index if the pattern were a parameter, as it is with `endswith`.
-STORED_PREVIEW = Q(RawSQL("path LIKE '%%/preview-filter'", (), models.BooleanField()))
 
 
 class ApiKey(TolerantJsonModel):
@@ -42,6 +37,10 @@ class ApiKey(TolerantJsonModel):
     expires_at = models.DateTimeField(null=True, blank=True)
     revoked_at = models.DateTimeField(null=True, blank=True)
     last_used_at = models.DateTimeField(null=True, blank=True)
+    # The actor that created a portal link, or the user of a personal link. They are null for an API key.
+    creator_kind = models.CharField(max_length=16, null=True, blank=True)
+    creator_id = models.CharField(max_length=128, null=True, blank=True)
+    is_personal = models.BooleanField(default=False, db_default=False)
 
     class Meta:
         verbose_name = "API key"
@@ -76,10 +75,10 @@ DISABLE_ENTRIES = models.Q(action="webhook.disabled")
 class AuditEntry(TolerantJsonModel):
     """An action by a user, an API key or the system. `details` never contains payloads or secrets.
 
-    Four modules base decisions on entries: `actions.jobs.recover_all` (why a downtime began),
-    `pipeline.record.outages` (whether a dead endpoint was enabled, and whether a success was a resend),
-    `actions.access.portal_links` (a link's user) and `actions.access.api_keys` (a link's creator). Add no
-    more, because entries can be pruned. `ops.signatures` only quotes the time of a rotation, if it finds one.
+    Two modules base decisions on entries: `actions.jobs.recover_all` (why a downtime began) and
+    `pipeline.record.outages` (whether a dead endpoint was enabled, and whether a success was a resend). Add
+    no more, because entries can be pruned. `ops.signatures` only quotes the time of a rotation, if it finds
+    one.
     """
 
     normalizers = {"details": stored_json.read_object}
@@ -149,7 +148,6 @@ class IdempotencyRecord(TolerantJsonModel):
         ]
         indexes = [
             models.Index(fields=["expires_at"], name="webhooks_idempotency_expiry"),
-            models.Index(fields=["id"], name="webhooks_idempotency_preview", condition=STORED_PREVIEW),
         ]
 
     def __str__(self) -> str:

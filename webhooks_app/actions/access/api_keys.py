@@ -7,16 +7,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
 
 from django.db import DatabaseError, transaction
-from django.db.models import OuterRef, Q, QuerySet, Subquery
+from django.db.models import Q, QuerySet
 
 from ... import conf
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...db.callbacks import savepoint_if_atomic
-from ...models import ApiKey, AuditEntry
+from ...models import ApiKey
 from ...runtime.ids import new_id
 from ..endpoints import fields
 from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector
@@ -147,20 +146,9 @@ def select_active_keys(now: datetime) -> QuerySet[ApiKey]:
     return ApiKey.objects.filter(unexpired, revoked_at__isnull=True)
 
 
-def select_active_links(now: datetime) -> QuerySet[Any]:
-    """Return the active portal links, annotated with their `creator_id` and `creator_kind`.
-
-    The creator is read from the audit entry that is committed with the link. The creator is therefore known
-    even for a link that a process with an older release creates during an upgrade.
-    """
-    creation_entries = AuditEntry.objects.filter(
-        target_type="api_key", target_id=OuterRef("public_id"), action="portal_link.created"
-    )
-    links = select_active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
-    return links.annotate(
-        creator_id=Subquery(creation_entries.values("actor_id")[:1]),
-        creator_kind=Subquery(creation_entries.values("actor_kind")[:1]),
-    )
+def select_active_links(now: datetime) -> QuerySet[ApiKey]:
+    """Return the portal links that are neither revoked nor expired."""
+    return select_active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
 
 
 def build_key_actor(row: ApiKey, *, request_id: str = "") -> Actor:

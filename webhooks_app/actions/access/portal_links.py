@@ -5,22 +5,21 @@ that only opens the portal, so links are listed and revoked like API keys.
 
 A link and its session depend on the link's creator. If an API key created the link, they work only while that
 key has access to the link's tenant or partner. If a staff user created the link, they work only while that
-user is active.
+user is active. A link without a creator never works.
 
-A *personal* link is one that the project's code has created for one of its users. The audit log names that
-user as the link's creator, and as the actor of its session.
+A *personal* link is one that the project's code has created for one of its users. That user counts as the
+link's creator, and is the actor of its session.
 """
 
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
-from typing import Any, Final
+from datetime import timedelta
+from typing import Final, cast
 
 from django.contrib.auth import get_user_model
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
-from django.db.models import Exists, OuterRef, QuerySet
 
 from ... import conf
 from ...core.ids import parse_id
@@ -29,7 +28,7 @@ from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...exceptions import NotFound
-from ...models import ApiKey, AuditEntry
+from ...models import ApiKey
 from ...runtime.ids import new_id
 from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..endpoints.owner import resolve_owner
@@ -136,6 +135,9 @@ def create_link(
             permissions=sorted(set(permissions)),
             created_at=now,
             expires_at=expires_at,
+            creator_kind=actor.kind if user_id is None else _USER_KIND,
+            creator_id=actor.id if user_id is None else user_id,
+            is_personal=user_id is not None,
         )
         details = {"scope": row.scope, "permissions": row.permissions}
         entry = audit.record(actor, "portal_link.created", row, details=details, now=now)
@@ -201,20 +203,13 @@ def revoke_personal_links(actor: Actor, user_id: str) -> int:
     errors = ErrorCollector()
     errors.check(_check_user_id, user_id)
     errors.raise_if_any()
-    links = _select_links(transactions.db_now(conf.current().DATABASE))
+    links = select_active_links(transactions.db_now(conf.current().DATABASE))
     public_ids = list(links.filter(creator_id=user_id, is_personal=True).values_list("public_id", flat=True))
-    for public_id in public_ids:
+    # A link without a creator may be this user's too. It is rejected here, but the process that created it
+    # during an upgrade would accept it.
+    for public_id in [*public_ids, *links.filter(creator_id=None).values_list("public_id", flat=True)]:
         revoke_link(actor, public_id)
     return len(public_ids)
-
-
-def _select_links(now: datetime) -> QuerySet[Any]:
-    """Return the active links, annotated with their creator and with `is_personal`."""
-    personal_entries = AuditEntry.objects.filter(
-        target_type="api_key", target_id=OuterRef("public_id"), details__has_key="personal"
-    )
-    links: QuerySet[Any] = select_active_links(now).annotate(is_personal=Exists(personal_entries))
-    return links
 
 
 def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
@@ -229,10 +224,10 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
     return True
 
 
-def _find_valid_link(credential: str) -> Any:
+def _find_valid_link(credential: str) -> ApiKey | None:
     """Return the link for a token or session secret, unless the link or its creator has lost access."""
     now = transactions.db_now(conf.current().DATABASE)
-    link = _select_links(now).filter(sha256=hash_token(credential)).first()
+    link = select_active_links(now).filter(sha256=hash_token(credential)).first()
     if link is None or link.creator_id is None:
         return None
     # Revoking a key also revokes its links, but that misses a link that the key is creating at that moment. A
@@ -280,7 +275,7 @@ def get_session_actor(secret: str) -> Actor | None:
         return None
     return Actor(
         _USER_KIND if row.is_personal else "portal",
-        row.creator_id if row.is_personal else row.public_id,
+        cast(str, row.creator_id) if row.is_personal else row.public_id,
         row.scope,
         row.scope_id,
         environment=row.environment,

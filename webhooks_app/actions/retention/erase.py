@@ -22,8 +22,7 @@ from ...core.validation import InvalidValue
 from ...db.key_ranges import find_next_key, scan_key_ranges
 from ...db.keyset import build_range_filter, limit_scan
 from ...db.transactions import StatementTimeout, Tx, statement_timeout
-from ...models import Delivery, Event, IdempotencyRecord, Job, RefusedRecord
-from ...models.access import STORED_PREVIEW
+from ...models import Delivery, Event, Job, RefusedRecord
 from ...models.search_key import match_exactly
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
@@ -41,7 +40,6 @@ from .erase_outbox import (
     count_awaiting_fan_out,
     delete_from_outbox,
     erase_from_outboxes,
-    format_cutoff,
     match_criteria,
     read_latest_database_time,
     wait_for_fan_outs,
@@ -96,14 +94,12 @@ def erase(
         total = None
     if channel is not None and len(criteria) == 1:  # A broadcast has no tenant, identity or subject.
         discard_broadcasts(channel)
-    # Stored filter previews quote payloads, and are no longer read.
-    IdempotencyRecord.objects.filter(STORED_PREVIEW).delete()
     return jobs.create_job(
         actor,
         Job.Kind.ERASE,
         endpoint=None,
         total=total,
-        params={**criteria, "before": format_cutoff(read_latest_database_time(), criteria)},
+        params={**criteria, "before": read_latest_database_time().isoformat()},
         action="payloads.erasure_begun",
         target=tenant_id,
         # Record only the field names. The audit log would otherwise keep a personal identifier.
@@ -260,8 +256,8 @@ def _find_tenant_events(
 ) -> tuple[Sequence[_EventRow], int]:
     """Return the next events in the index of a tenant, newest first, and the job's cursor after them.
 
-    The position is kept in `progress`. The cursor changes only at the end, because a worker of version 0.9.0
-    would skip all events with lower keys.
+    The position is kept in `progress`. The cursor changes only at the end, because it means that all events
+    with lower keys are done.
     """
     keys = ("occurred_at", "pk")
     of_tenant = Event.objects.using(alias).filter(tenant_id=progress.criteria["tenant_id"])

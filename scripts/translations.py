@@ -2,14 +2,10 @@
 
 By default, this runs Django's makemessages and compilemessages, which require GNU gettext. With
 --check, it only reports problems. The check uses Babel, so `make lint` works without gettext.
-
-Projects copy templates, so the catalogs keep every message that a released template has used. After a
-release, `--record COMMIT` adds the messages of its templates to `released_messages.pot`.
 """
 
 import argparse
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import chdir, redirect_stderr
@@ -25,7 +21,6 @@ from django.core.management.commands import makemessages
 from django.utils.translation import templatize
 
 APP = Path(__file__).resolve().parent.parent / "webhooks_app"
-RELEASED_MESSAGES = Path(__file__).with_name("released_messages.pot")
 KEYWORDS = {**DEFAULT_KEYWORDS, "gettext_lazy": None, "translatable": None}
 PLACEHOLDER = re.compile(r"\{\w+\}|%\(\w+\)s")
 
@@ -43,9 +38,6 @@ class MakeMessages(makemessages.Command):
         template = polib.pofile(potfile)
         # Without a date, a catalog changes only when its messages do.
         template.metadata.pop("POT-Creation-Date", None)
-        current = set(map(identify_message, template))
-        released = polib.pofile(str(RELEASED_MESSAGES))
-        template.extend(entry for entry in released if identify_message(entry) not in current)
         for entry in template:
             # Translations replace {possessive} with an inflected "your", which fails gettext's format check.
             if "{possessive}" in entry.msgid:
@@ -57,22 +49,6 @@ class MakeMessages(makemessages.Command):
 def identify_message(entry: polib.POEntry) -> Message:
     """Return the message of a catalog's entry."""
     return entry.msgctxt, entry.msgid, entry.msgid_plural
-
-
-def record_release(commit: str) -> None:
-    """Add the messages that the templates of a release use to the released messages."""
-    command = ["git", "show", f"{commit}:webhooks_app/locale/de/LC_MESSAGES/django.po"]
-    catalog = polib.pofile(subprocess.check_output(command, cwd=APP, encoding="utf-8"))
-    released = polib.pofile(str(RELEASED_MESSAGES), wrapwidth=0)
-    known = set(map(identify_message, released))
-    for entry in catalog:
-        is_in_template = any(path.startswith("templates/") for path, _ in entry.occurrences)
-        if is_in_template and identify_message(entry) not in known:
-            entry.occurrences = [(RELEASED_MESSAGES.name, "")]
-            entry.msgstr = ""
-            entry.msgstr_plural = dict.fromkeys(entry.msgstr_plural, "")
-            released.append(entry)
-    released.save()
 
 
 def update_catalogs() -> None:
@@ -117,15 +93,12 @@ def main() -> int:
     """Update the catalogs unless --check is given, then return 1 if they have problems."""
     parser = argparse.ArgumentParser(description="Update the translation catalogs.")
     parser.add_argument("--check", action="store_true", help="Only report problems.")
-    parser.add_argument("--record", metavar="COMMIT", help="Keep the messages of a release's templates.")
     options = parser.parse_args()
     settings.configure()
     django.setup()
-    if options.record:
-        record_release(options.record)
     if not options.check:
         update_catalogs()
-    messages = {*extract_messages(APP), *map(identify_message, polib.pofile(str(RELEASED_MESSAGES)))}
+    messages = set(extract_messages(APP))
     problems = sorted(
         f"{path.parents[1].name}: {problem}"
         for path in APP.glob("locale/*/*/django.po")

@@ -202,3 +202,16 @@ def test_system_checks_do_not_import_heavy_libraries(environment: Path, tmp_path
 
 def test_broker_transports_can_be_imported(environment: Path, tmp_path: Path):
     _run([environment / "python", "-c", "from kombu.transport import filesystem, pyamqp, redis"], tmp_path)
+
+
+@pytest.mark.parametrize("setting", ["DESTINATIONS", "TOPIC_SOURCES"])
+def test_nats_needs_its_extra(environment: Path, tmp_path: Path, setting: str):
+    _run([environment / "django-admin", "startproject", "shop", tmp_path], tmp_path)
+    text = SETTINGS.format(key=base64.b64encode(bytes(32)).decode())
+    _append(tmp_path / "shop/settings.py", f'{text}WEBHOOKS["{setting}"] = ["nats", "rabbitmq"]\n')
+    for command in ("check", "migrate", "webhooks_run"):
+        with pytest.raises(
+            AssertionError, match=r'requires the \[nats] extra. Run: pip install "nats-py'
+        ) as error:
+            _run([environment / "python", "manage.py", command], tmp_path)
+        assert "rabbitmq" not in str(error.value)

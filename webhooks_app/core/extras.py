@@ -16,6 +16,7 @@ REQUIREMENTS: Final = {
     "postgres": "psycopg[binary]>=3.1.8,<4",
     "prometheus": "prometheus-client>=0.15,<1",
     "pubsub": "pyjwt>=2.8,<3",
+    "rabbitmq": "amqp>=5.1.1,<6",
     "rfc9421": "http-message-signatures>=3,<4",
     "schemas": "jsonschema-rs>=0.30,<1",
 }
@@ -26,6 +27,7 @@ EXTRA_BY_KIND: Final = {
     "kinesis": "aws",
     "nats": "nats",
     "pubsub": "pubsub",
+    "rabbitmq": "rabbitmq",
     "s3": "aws",
     "sns": "aws",
     "sqs": "aws",

@@ -121,8 +121,6 @@ class ActionError(WebhooksError):
         """The message and the suggested fix, for display to users."""
         return escape_unprintable(f"{self.message}. {self.fix}".strip())
 
-    told = full_message  # The name in versions 0.1.0 and 0.2.0.
-
 
 class InvalidRequest(ActionError, ValueError):
     """One or more values are invalid.

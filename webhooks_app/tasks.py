@@ -22,7 +22,6 @@ from .liveness import LivenessFile
 from .pipeline import publisher
 from .pipeline.publisher import (
     ALERT,
-    DELIVER,
     FAN_OUT,
     MIN_INTERVAL_SECONDS,
     MIN_TASKS_PER_CHILD,
@@ -115,12 +114,6 @@ def wake_worker() -> None:
     _wake(FAN_OUT)
 
 
-@shared_task(name=DELIVER, ignore_result=True, acks_late=False)
-def deliver(*_: Any) -> None:
-    """Wake the worker. This task handles messages that an earlier release queued."""
-    _wake(FAN_OUT)
-
-
 @shared_task(name=TICK, ignore_result=True, acks_late=False)
 def tick() -> None:
     """Wake the worker, which then polls for work and runs the periodic sweep when it is due.
@@ -165,7 +158,7 @@ def alert() -> None:
 
 
 @shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False, Strategy=_MergingStrategy)
-def run_jobs(*_: Any) -> None:
+def run_jobs() -> None:
     """Wake the threads that run jobs and process inbound events."""
     _wake(RUN_JOBS)
 

@@ -1,6 +1,6 @@
 """Channels and payload filters select the same events in fan-out, replays, recovery and the missed list."""
 
-from datetime import datetime, timedelta
+from datetime import timedelta
 from decimal import Decimal
 
 import pytest
@@ -98,9 +98,6 @@ def test_erasure_by_channel(create):
     call_command("webhooks_erase", channel="eu", yes=True)
     assert [entry.event_id for entry in OutboxEntry.objects.all()] == [kept]
     assert "channel" not in Job.objects.get().params
-    # Version 0.2.0 would ignore the channel, so it must be unable to read the job.
-    with pytest.raises(ValueError, match="Invalid isoformat"):
-        datetime.fromisoformat(erase(OPERATOR, channel="eu").params["before"])
     endpoint = create(filter=LARGE)
     assert missed(endpoint) == [kept]
     assert endpoints.replay(endpoint, [erased]).skipped[0].reason == "event_unavailable"
@@ -248,3 +245,12 @@ def test_filter_applies_to_a_large_batch(create):
     endpoint = create(filter=LARGE, channels=["1", "2"])
     ids = {total: record({"total": total}, channels=[total % 3]) for total in range(180)}
     assert queued(endpoint) == [key for total, key in ids.items() if total >= 100 and total % 3]
+
+
+def test_stored_erasure_with_a_prefix_in_its_cutoff_is_run(db):
+    kept = record(channels=["us"])
+    record(channels=["eu"])
+    job = erase(OPERATOR, channel="eu")
+    Job.objects.update(params={**job.params, "before": f"channel:{job.params['before']}"})
+    inline.run_jobs()
+    assert [entry.event_id for entry in OutboxEntry.objects.all()] == [kept]

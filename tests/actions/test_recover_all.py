@@ -225,8 +225,6 @@ def test_the_printed_command_queues_what_was_counted(send, wait, emitted):
     confirm(preview)
 
     assert list_queued() == sorted(owed)
-    # Version 0.6.0 requires this parameter, and always compares it with `occurred_at`.
-    assert ("since" in Job.objects.get().params) != emitted
 
 
 @pytest.mark.parametrize("ending", ["recovered", "dismissed", "too old"])

@@ -31,11 +31,6 @@ def test_all_tenants_must_be_selected_explicitly(boss: Client) -> None:
     assert Endpoint.objects.get().scope == "platform"
 
 
-def test_add_form_of_the_previous_release_is_rejected(boss: Client) -> None:
-    assert "out of date" in boss.post(ADD, {"url": rows.URL, "tenant_id": "acme", "headers": "[]"}).text
-    assert not Endpoint.objects.exists()
-
-
 def test_every_policy_override_has_a_field(boss: Client) -> None:
     nested = {f"{group}/{key}" for group, (_, keys) in overrides._NESTED_FIELDS.items() for key in keys}
     fields = boss.get(ADD).context["form"].fields.values()

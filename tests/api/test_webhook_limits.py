@@ -136,3 +136,10 @@ def test_successful_test_event_proves_new_url(
         monkeypatch.setattr(https, "send", lambda *_, result=result: SentRequest(result))
         assert mine.post(f"{path}/test").json()["http_status"] == status
         assert mine.get(path).json()["enabled"] is enabled
+
+
+@pytest.mark.parametrize("length", [64, 128])
+def test_thousand_long_identities_are_accepted(mine: Api, length: int) -> None:
+    identities = [str(number).zfill(length) for number in range(1000)]
+    created = mine.post("/webhooks", {**BODY, "identity_ids": identities})
+    assert created.json()["identity_ids"] == identities

@@ -333,8 +333,8 @@ def test_theme_can_change_without_a_new_link(shop):
     assert shop.frame.evaluate("firstColors") == [BLACK, "rgb(58, 79, 196)"]
 
 
-def test_copy_of_the_base_template_of_0_3_0_has_the_same_states(shop, settings):
-    use_templates(settings, TEMPLATES / "release_0_3_0")
+def test_copy_of_the_base_template_has_the_same_states(shop, settings):
+    use_templates(settings, TEMPLATES / "copied_base")
     shop.page.emulate_media(color_scheme="dark")
     shop.open()
     shop.shows("Endpoints")

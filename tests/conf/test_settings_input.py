@@ -1,4 +1,4 @@
-"""Settings as projects write them: left over from a release, read from the environment, or unset."""
+"""Settings as projects write them: misspelled, read from the environment, or unset."""
 
 import base64
 import re
@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from celery import Celery
 from django.core.checks import run_checks
+from django.core.management import call_command
+from django.core.management.base import SystemCheckError
 from django.db import transaction
 
 import webhooks_app
@@ -28,7 +30,7 @@ NEW_KEY, OLD_KEY = (base64.b64encode(byte * 32).decode() for byte in (b"n", b"o"
 @pytest.mark.django_db
 @pytest.mark.parametrize(
     "values",
-    [{"PIN_TO_CORE": False}, {"SLOW_QUEUE_NAME": "slow"}, {"DENY_HOSTS": ["*"]}, {"MASTER_KEYS": [None]}],
+    [{"DENY_HOSTS": ["*"]}, {"MASTER_KEYS": [None]}],
 )
 def test_emit_works_despite_a_reported_setting(settings, values):
     settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
@@ -170,3 +172,38 @@ def read_stored_secret():
     return decrypt_secret(
         *EndpointSecret.objects.values_list("endpoint__public_id", "version", "sealed").get()
     )
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("command", "options"), [("check", {}), ("migrate", {"skip_checks": False})])
+@pytest.mark.parametrize(
+    "key",
+    [
+        *("IMPLICIT_MODEL_EVENTS", "KEEP_LATEST_RESPONSE", "PIN_SNAPSHOT_ENDPOINTS", "PIN_TO_CORE"),
+        *("POLICY_PROTOCOLS", "SLOW_QUEUE_NAME", "SUBJECTS_AS_OWNERS"),
+    ],
+)
+def test_removed_setting_stops_the_command_and_points_to_the_changelog(configure, command, options, key):
+    configure(**{key: False})
+    with pytest.raises(SystemCheckError, match=rf'(?s)"{key}"] is not a setting.*changelog') as error:
+        call_command(command, **options)
+    assert [
+        name for name in conf.Settings.__annotations__ if re.search(rf"\b{name}\b", str(error.value))
+    ] == []
+    assert f"`{key}`" in (ROOT / "CHANGELOG.md").read_text("utf-8")
+
+
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [("MASTER_KEY", "MASTER_KEYS"), ("redact", "REDACT"), ("RETENSION_DAYS", "RETENTION_DAYS")],
+)
+def test_misspelled_setting_gets_a_suggestion(configure, key, name):
+    configure(**{key: None})
+    assert any(f"Did you mean {name}?" in message.hint for message in run_checks(tags=["webhooks"]))
+
+
+@pytest.mark.parametrize("name", ["API_VERSION", "NODE_NAME", "QUEUE_NAME", "BULK_QUEUE_NAME"])
+@pytest.mark.parametrize("value", [" ", "\n", "\u200b"])
+def test_blank_name_is_an_error(configure, name, value):
+    configure(**{name: value})
+    assert [problem.key for problem in conf.load()[1]] == [name]

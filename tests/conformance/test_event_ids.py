@@ -1,6 +1,5 @@
 """An event ID suppresses only repeats within its own tenant and environment."""
 
-import hashlib
 import json
 import threading
 from datetime import timedelta
@@ -11,7 +10,6 @@ from typing import Any
 import pytest
 from django.core.management import call_command
 from django.db import transaction
-from django.db.models import F
 
 from tests.conformance.consumer import Consumer
 from tests.support.actions.builders import make_endpoint
@@ -20,8 +18,7 @@ from tests.support.pipeline.driving import committed, committed_in_both, in_thre
 from tests.support.pipeline.fixtures import Clock
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import events
-from webhooks_app.core.ids import tenant_event_id
-from webhooks_app.models import Event, IdempotencyRecord, OutboxEntry, Tenant
+from webhooks_app.models import Event, OutboxEntry, Tenant
 
 __all__ = ["api", "tenants"]
 
@@ -128,31 +125,16 @@ def test_duplicate_of_another_type_is_logged(db: None, caplog: Any):
     assert "order.reused was ignored as a duplicate of event 1001" in caplog.text
 
 
-def test_test_event_from_0_1_suppresses_only_test_repeats(api: Any):
-    old = record(tenant="a", environment="test", event_id=tenant_event_id("a", "1001"))
-    assert [api().post("/events", EVENT).json()["created"] for _ in range(2)] == [True, False]
-    repeat = api(environment="test").post("/events", EVENT).json()
-    assert (repeat["id"], repeat["created"]) == (old.id, False)
-
-
-@pytest.mark.parametrize("is_from_0_1", [False, True])
-def test_partner_shares_only_ids_from_0_1_with_the_tenant(api: Any, is_from_0_1: bool):
+def test_partner_shares_no_ids_with_the_tenant(api: Any):
     first = api().post("/events", EVENT).json()
-    if is_from_0_1:
-        OutboxEntry.objects.update(recorded_at=F("recorded_at") - timedelta(days=20))
     second = api("partner:p").post("/events", {**EVENT, "tenant_id": "a"}).json()
-    assert (second["id"] == first["id"], second["created"]) == (is_from_0_1, not is_from_0_1)
+    assert second["created"]
+    assert second["id"] != first["id"]
 
 
-@pytest.mark.parametrize("is_from_0_1", [False, True])
-def test_idempotency_key_detects_another_body_for_30_days(api: Any, clock: Clock, is_from_0_1: bool):
+def test_idempotency_key_detects_another_body_for_30_days(api: Any, clock: Clock):
     client = api()
     client.post("/events", EVENT, **KEY)
-    if is_from_0_1:
-        request = json.dumps(
-            ["POST", "/webhooks/v1/events", "", EVENT], sort_keys=True, separators=(",", ":")
-        )
-        IdempotencyRecord.objects.update(fingerprint=hashlib.sha256(request.encode()).hexdigest())
     clock.ahead += timedelta(days=29)
     call_command("webhooks_prune", stdout=StringIO())
     assert client.post("/events", EVENT, **KEY)["Idempotency-Replayed"] == "true"

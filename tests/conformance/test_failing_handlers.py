@@ -4,7 +4,6 @@ from datetime import timedelta
 from itertools import count
 
 import pytest
-from django.core.management import call_command
 
 from tests.conformance.driving import now
 from tests.conformance.monitoring import Monitor, scrape
@@ -151,24 +150,6 @@ def test_erasing_dismisses_the_events_of_a_removed_handler(watch):
     assert "erase the events" in alert
     erase_body(OPERATOR, event)
     assert find_problems() == []
-
-
-def test_doctor_reports_events_that_a_worker_of_an_earlier_release_ignored():
-    receive(state="ignored", next_at=None, headers={})
-    receive(state="ignored", next_at=None, headers={":query": "order=1"})
-    assert find_problems() == []
-    event = receive(state="ignored", next_at=None)
-    (finding,) = find_problems()
-    assert finding.level is Level.WARNING
-    assert finding.message.endswith(f"of 1, such as event {event.pk}")
-
-    _, *command = finding.fix.split("'")[1].split()
-    call_command(*command, "--yes")
-    handlers._entries.clear()
-    webhook_handler("stripe")(lambda webhook: None)
-    process_due()
-    event.refresh_from_db()
-    assert (event.state, find_problems()) == ("processed", [])
 
 
 class Broken(InboundProvider):

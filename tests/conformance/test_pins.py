@@ -18,7 +18,6 @@ from tests.support.schemas import STRING, record
 from webhooks_app import Actor, endpoints, event_type, event_types
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints import pins
-from webhooks_app.core.events.versions import PINNED_TYPES, read_pinned_versions
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.models import AuditEntry
 from webhooks_app.ops.doctor import versions
@@ -191,13 +190,6 @@ def test_interrupted_run_is_completed_by_the_next(create, monkeypatch):
     assert endpoints.pin_subscribers("order.paid", 1) == ([second.public_id], [first.public_id], [])
 
 
-def test_snapshot_endpoint_is_not_pinned_if_the_setting_is_off(deploy, create):
-    deploy(PIN_SNAPSHOT_ENDPOINTS=False)
-    endpoint = create(payload_mode="snapshot", fields=["shape"])
-    assert endpoints.pin_subscribers("order.paid", 1) == ([], [], [endpoint.public_id])
-    assert "PIN_SNAPSHOT_ENDPOINTS" in run("webhooks_pin", endpoint.public_id, *PIN_ALL[2:]).fault
-
-
 def test_command_names_the_unknown_type(deploy):
     deploy(paid=2)
     result = run("webhooks_pin", "--all", "--type", "order.paid", "--type", "typo", "--to", "1")
@@ -326,14 +318,6 @@ def test_only_keeps_other_pins(deploy, create):
     assert endpoints.pin_subscribers("order.paid", 1, only=True).pinned == []
     assert read_versions(complete) == read_versions(individual) == (2, 1)
     assert endpoints.get(complete).api_version == "2026-10-01"
-
-
-def test_release_that_ignores_the_pinned_types_reads_the_same_versions(deploy, create):
-    deploy(paid=3, sent=2)
-    entry = endpoints.pin(create(), "order.paid", 2, only=True).formats[0]
-    del entry[PINNED_TYPES]
-    pinned = read_pinned_versions(entry, pins_snapshots=True)
-    assert pinned.get("order.paid") == pinned.get("order.sent") == ("2026-10-01", 2)
 
 
 def test_doctor_still_reports_the_other_type(deploy, create, emit):

@@ -95,13 +95,11 @@ def test_generated_fields_are_current(tables: None):
     assert events() == [("created", 100), ("updated", 200)]
 
 
-@pytest.fixture
-def explicit_only(settings: Any) -> None:
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "IMPLICIT_MODEL_EVENTS": False}
+EXPLICIT_ONLY = {"include_proxies": False, "include_children": False, "include_many_to_many": False}
 
 
-def test_setting_limits_events_to_the_connected_class(tags: list[Tag], explicit_only: None):
-    connect(lambda order: order.name)
+def test_options_limit_events_to_the_connected_class(tags: list[Tag]):
+    connect(lambda order: order.name, **EXPLICIT_ONLY)
     order = Order.objects.create(name="plain")
     order.tags.add(*tags)
     tags[0].delete()
@@ -116,20 +114,20 @@ def test_setting_limits_events_to_the_connected_class(tags: list[Tag], explicit_
     assert events() == [("created", "plain"), ("deleted", "gift")]
 
 
-def test_setting_keeps_the_listed_relations(tags: list[Tag], explicit_only: None):
+def test_options_keep_the_listed_relations(tags: list[Tag]):
     order = Order.objects.create()
-    connect(names("tags"), related=["tags"])
+    connect(names("tags"), related=["tags"], **EXPLICIT_ONLY)
     order.tags.add(tags[0])
     tags[1].orders.add(order)
     assert updates() == ["a", "ab"]
 
 
-def test_excluded_save_gets_no_transaction(tags: list[Tag], explicit_only: None):
+def test_excluded_save_gets_no_transaction(tags: list[Tag]):
     def observe(**_: Any) -> None:
         observed.append(connection.in_atomic_block)
 
     observed: list[bool] = []
-    connect(lambda order: order.name)
+    connect(lambda order: order.name, **EXPLICIT_ONLY)
     post_save.connect(observe, sender=RushOrder)
     try:
         RushOrder.objects.create()

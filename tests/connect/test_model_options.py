@@ -367,17 +367,20 @@ def test_payload_rules_apply_to_previous_values(rules, expected):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("default", [False, True])
 @pytest.mark.parametrize("option", ["proxies", "children", "many_to_many"])
-def test_each_option_overrides_the_setting(tags, settings, option, default):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "IMPLICIT_MODEL_EVENTS": default}
+def test_each_kind_of_write_can_be_excluded(tags, option):
     linked = Order.objects.create(name="many_to_many")
-    connect(lambda order: order.name, **{f"include_{option}": not default})
+    connect(lambda order: order.name, **{f"include_{option}": False})
     RushOrder.objects.create(name="proxies")
     Gift.objects.create(name="children")
     linked.tags.add(tags[0])
-    others = {"proxies", "children", "many_to_many"} - {option}
-    assert {name for _, name in events()} == (others if default else {option})
+    assert {name for _, name in events()} == {"proxies", "children", "many_to_many"} - {option}
+
+
+@pytest.mark.parametrize("option", ["proxies", "children", "many_to_many"])
+def test_none_does_not_exclude_a_kind_of_write_silently(option):
+    with pytest.raises(ConfigurationError, match="must be True or False"):
+        connect(str, **{f"include_{option}": None})
 
 
 @pytest.mark.parametrize("options", [{}, {"include_set_null": True}, {"related": ["coupon"]}])

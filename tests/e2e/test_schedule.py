@@ -9,22 +9,22 @@ from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
 from tests.support.net.receiver import Receiver, Reply
-from webhooks_app.pipeline.publisher import DELIVER
+from webhooks_app.pipeline.publisher import FAN_OUT
 from webhooks_app.worker import inline
 
 
 def test_duplicate_messages_are_harmless(stage):
     """Messages that the broker redelivers do not cause additional attempts."""
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt < 3 else 200, delay=0.05))
-    endpoint = stage.endpoint()
+    stage.endpoint()
     workers = [stage.worker(concurrency=2), stage.worker(concurrency=2)]
     events = stage.emit(10)
     for _ in range(30):
-        stage.send(DELIVER, [endpoint.pk])
+        stage.send(FAN_OUT)
     stage.tick(0.1)
     stage.until(lambda: stage.receiver.count("a") >= 15, "retries have begun")
     for _ in range(30):
-        stage.send(DELIVER, [endpoint.pk])
+        stage.send(FAN_OUT)
     stage.settle()
     assert all(worker.running for worker in workers)
     report = check(stage.receiver.posts, events, endpoints=1)

@@ -110,9 +110,14 @@ def test_unsupported_annotation_is_named(annotation, cause):
         event_type("a.b", schema=make_dataclass("Data", [("f", annotation)]))
 
 
-@pytest.mark.parametrize("schema", [None, record(x={"type": "number"})])
+@pytest.mark.parametrize("schema", [None, record(x={"type": "string"})])
 def test_example_keeps_the_digits_of_a_decimal(schema):
     assert event_type("a.b", schema=schema, example={"x": Decimal("1.10")}).example == {"x": "1.10"}
+
+
+def test_example_must_match_its_schema_as_it_is_sent():
+    with pytest.raises(ConfigurationError, match="does not match its schema"):
+        event_type("a.b", schema=record(x={"type": "number"}), example={"x": Decimal("1.10")})
 
 
 @pytest.mark.parametrize("field", [STRING, STRING | {"enum": ["a"]}, ref("s"), {"allOf": [ref("s")]}])

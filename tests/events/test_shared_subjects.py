@@ -12,7 +12,7 @@ from tests.support.pipeline.driving import committed, committed_in_both, in_thre
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import create_endpoint, emit, emit_many, endpoints
 from webhooks_app.destinations import memory
-from webhooks_app.models import Delivery, OwnerSequence
+from webhooks_app.models import OwnerSequence
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
 
@@ -168,14 +168,3 @@ def test_fan_out_does_not_wait_for_a_transaction_that_holds_the_owner():
     in_threads(hold, send_meanwhile)
     inline.run()
     assert [body["seq"] for body in received()] == ["1", "2", "3"]
-
-
-def test_without_subjects_as_owners_a_replay_is_unordered_too(db, configure):
-    configure(SUBJECTS_AS_OWNERS=False)
-    endpoint = subscribe(ordering="subject")
-    [ref] = send([{"subject": "billing"}])
-    endpoints.replay(endpoint, [ref.id])
-    assert Delivery.objects.get().lane is None
-    inline.run()
-    assert [record.key for record in memory.records_in("events")] == ["billing"] * 2
-    assert not OwnerSequence.objects.exists()

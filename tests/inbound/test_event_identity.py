@@ -34,20 +34,13 @@ def post(provider: str, body: str | bytes, headers: dict[str, str] | None = None
     assert response.status_code == 200
 
 
-def store_old_row(provider: str, body: bytes, **fields: Any) -> None:
-    """Create a processed event as version 0.2.0 stored it."""
-    fields.setdefault("event_id", f"sha256:{sha256(body).hexdigest()}")
-    InboundEvent.objects.create(provider=provider, body=body, state="processed", **fields)
-
-
 @pytest.mark.parametrize("body", ['{"event_type":"stock.changed","sku":1}', "{not json"])
 @pytest.mark.parametrize("provider", ["standard", "svix", "github", "shopify"])
 def test_event_without_a_type_keeps_its_id(provider: str, body: str) -> None:
-    store_old_row(provider, body.encode(), headers=headers_of(provider, "msg_0", body))
-    for event_id in ("msg_0", "msg_1", "msg_2", "msg_1"):
+    for event_id in ("msg_1", "msg_2", "msg_1"):
         post(provider, body, headers_of(provider, event_id, body))
     assert sorted(event.id for event in handled(provider)) == ["msg_1", "msg_2"]
-    assert list(InboundEvent.objects.order_by("pk").values_list("repeats", flat=True)) == [1, 1, 0]
+    assert list(InboundEvent.objects.order_by("pk").values_list("repeats", flat=True)) == [1, 0]
 
 
 def test_mailgun_token_cannot_be_reused_with_an_untyped_body() -> None:
@@ -92,13 +85,6 @@ def test_sendgrid_items_are_stored_separately_and_unchanged(item: bytes, kind: s
     assert (bytes(odd.body), odd.type, odd.error, odd.repeats) == (item, kind, reason, 1)
 
 
-def test_sendgrid_batch_stored_whole_by_the_previous_release_is_a_duplicate() -> None:
-    body = b'[{"event":"bounce","sg_event_id":"a"},{"event":"unsubscribe"}]'
-    store_old_row("sendgrid", body)
-    post_sendgrid(body)
-    assert InboundEvent.objects.get().repeats == 1
-
-
 def adyen_item(account: str = "ShopEU", value: int | None = 100, **unsigned: Any) -> str:
     amount = {"value": value, "currency": "EUR"} if value else None
     signature = sign(f"7::{account}::{f'{value}:EUR' if value else ':'}:CHARGEBACK:true")
@@ -123,13 +109,9 @@ def test_adyen_items_with_different_signed_fields_are_distinct(batched: bool) ->
     assert events["7.CHARGEBACK.true"] == items[0]
 
 
-@pytest.mark.parametrize("first", ["previous release", "erased"])
-def test_adyen_retry_is_distinguished_from_a_new_event(first: str) -> None:
-    if first == "erased":
-        post_adyen(adyen_item())
-        erase_body(operator("command", "tests"), InboundEvent.objects.get())
-    else:
-        store_old_row("adyen", adyen_item().encode(), event_id="7.CHARGEBACK.true")
+def test_adyen_retry_of_an_erased_event_is_distinguished_from_a_new_event() -> None:
+    post_adyen(adyen_item())
+    erase_body(operator("command", "tests"), InboundEvent.objects.get())
     post_adyen(adyen_item("ShopUS"))
     post_adyen(adyen_item())
     assert [event.data["merchantAccountCode"] for event in handled("adyen")] == ["ShopUS"]
@@ -168,10 +150,13 @@ def test_twilio_receives_twiml() -> None:
 
 
 def test_twilio_query_distinguishes_events_and_reaches_handlers() -> None:
-    store_old_row("twilio", urlencode(SMS).encode(), type="received", headers=twilio_headers("?order=6"))
+    body = urlencode(SMS).encode()
+    # A row without a fingerprint must not suppress the events that have the same body.
+    event_id = f"sha256:{sha256(body).hexdigest()}"
+    InboundEvent.objects.create(provider="twilio", event_id=event_id, body=body, state="processed")
     for order in ("6", "7", "8", "7", "a|b"):
         assert post_twilio(f"?order={order}").status_code == 200
-    assert sorted(event.query["order"] for event in handled("twilio")) == ["7", "8", "a|b"]
+    assert sorted(event.query["order"] for event in handled("twilio")) == ["6", "7", "8", "a|b"]
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,5 @@
 """An event for which any process had a handler is never ignored, and a mistyped handler is logged."""
 
-import json
-from urllib.parse import parse_qsl
-
 import pytest
 
 from tests.support.providers.requests import NOW, REQUESTS
@@ -41,28 +38,14 @@ def describe(webhooks):
     return sorted((webhook.id, webhook.headers, webhook.query) for webhook in webhooks)
 
 
-def read_as_earlier_releases():
-    """Return the headers, the query and the legacy marker that release 0.13.0 reads from each event."""
-    return [
-        (
-            {name: value for name, value in headers.items() if name not in (":query", ":legacy")},
-            parse_qsl(headers.get(":query", ""), keep_blank_values=True),
-            headers.get(":legacy", ""),
-        )
-        for headers in InboundEvent.objects.order_by("event_id").values_list("headers", flat=True)
-    ]
-
-
 @pytest.mark.parametrize("name", [name for name, sample in REQUESTS.items() if sample.events])
 def test_event_waits_for_a_worker_with_its_handler(name, caplog):
     provider = REQUESTS[name].provider
     receive(name)
-    stored_without_handler = read_as_earlier_releases()
     expected = describe(handled(provider))
     InboundEvent.objects.all().delete()
 
     receive(name)
-    assert read_as_earlier_releases() == stored_without_handler
     forget_handlers()
     process_due()
     assert get_outcomes() == {("pending", "handler_missing")}
@@ -102,18 +85,6 @@ def test_failed_attempt_of_a_handler_that_only_workers_import_is_not_forgotten()
     forget_handlers()
     retry()
     assert get_outcomes() == {("pending", "handler_missing")}
-
-
-def test_handler_for_the_empty_type_counts_for_events_that_once_had_no_type():
-    webhook_handler("postmark", "")(print)
-    body = json.dumps({"FromFull": {"Email": "a@example.com"}, "MessageID": "1"}).encode()
-    store.store_request("postmark", None, PROVIDERS["postmark"], InboundRequest(body, {}, url="", now=NOW))
-    assert InboundEvent.objects.get().type == "Inbound"
-    forget_handlers()
-    process_due()
-    seen = handled("postmark", "")
-    retry()
-    assert [webhook.type for webhook in seen] == [""]
 
 
 @pytest.mark.parametrize(

@@ -238,34 +238,32 @@ def test_shopify_trigger_time_reaches_handlers() -> None:
     assert handled("shopify")[0].headers["x-shopify-triggered-at"] == "2026-01-02T03:04:05Z"
 
 
-@pytest.mark.parametrize("types", [(), ("*",), ("",)])
-def test_existing_event_streams_handlers_receive_arrays(types: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("types", [(), ("*",), ("com.twilio.*",)])
+def test_every_event_streams_handler_receives_objects(types: tuple[str, ...]) -> None:
     events = [{"id": f"EZ{index}", "type": "com.twilio.messaging.message.sent"} for index in range(2)]
     post_twilio_json(json.dumps(events))
-    assert sorted(item["id"] for each in handled("twilio", *types) for item in each.data) == ["EZ0", "EZ1"]
+    assert sorted(each.data["id"] for each in handled("twilio", *types)) == ["EZ0", "EZ1"]
 
 
-@pytest.mark.parametrize("token", ["", "abc"])
-def test_retry_of_a_batch_that_was_stored_whole_is_a_duplicate(token: str) -> None:
-    body = b'[{"id": "EZ0", "type": "com.twilio.messaging.message.sent"}]'
-    headers = {"i-twilio-idempotency-token": token} if token else {}
-    event_id = token or f"sha256:{sha256(body).hexdigest()}"
-    InboundEvent.objects.create(provider="twilio", event_id=event_id, type="", body=body, headers=headers)
-    post_twilio_json(body.decode(), headers)
-    assert InboundEvent.objects.get().repeats == 1
+@pytest.mark.parametrize(("form", "body"), [("batch", b'[{"id": "EZ0"}]'), ("untyped", b'{"id": "EZ0"}')])
+def test_stored_form_of_a_body_is_hidden_from_handlers(form: str, body: bytes) -> None:
+    InboundEvent.objects.create(
+        provider="twilio", event_id="1", type="a", body=body, headers={":legacy": form}
+    )
+    assert [(each.data, each.headers) for each in handled("twilio")] == [({"id": "EZ0"}, {})]
 
 
 @pytest.mark.parametrize(
-    ("provider", "untyped", "typed"),
+    ("provider", "unusual", "usual"),
     [
         ("twilio", "RecordingStatus=failed", "CallStatus=failed"),
         ("slack", "command=%2Fdeploy", '{"event_id": "1", "event": {"type": "message"}}'),
         ("postmark", '{"MessageStream": "inbound"}', '{"RecordType": "Delivery"}'),
     ],
 )
-def test_handler_for_the_empty_type_keeps_its_events(provider: str, untyped: str, typed: str) -> None:
+def test_handler_for_the_empty_type_gets_no_typed_events(provider: str, unusual: str, usual: str) -> None:
     timestamp, url = str(int(time.time())), "http://testserver/webhooks/in/twilio/"
-    for body in (untyped, typed):
+    for body in (unusual, usual):
         headers = {
             "authorization": "Basic YTpi",
             "x-slack-request-timestamp": timestamp,
@@ -273,7 +271,8 @@ def test_handler_for_the_empty_type_keeps_its_events(provider: str, untyped: str
             "x-twilio-signature": RequestValidator(SECRET).compute_signature(url, dict(parse_qsl(body))),
         }
         assert post(f"{provider}/", body, JSON if body.startswith("{") else FORM, headers) == 200
-    assert [(each.type, each.body.decode()) for each in handled(provider, "")] == [("", untyped)]
+    assert handled(provider, "") == []
+    assert InboundEvent.objects.exclude(type="").count() == 2
 
 
 @pytest.mark.parametrize(

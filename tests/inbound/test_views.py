@@ -155,15 +155,6 @@ def test_view_with_fixed_keys_handles_an_event_once_across_its_urls() -> None:
     assert ReceivedEvent.objects.get().source == f"{__name__}.respond"
 
 
-@pytest.mark.parametrize(
-    ("url", "name"),
-    [("/api-view/0", "View.as_view.<locals>.view"), ("/mixin/0", "Mixed"), ("/tenant/a", "respond")],
-)
-def test_event_recorded_by_the_previous_release_is_a_duplicate(url: str, name: str) -> None:
-    ReceivedEvent.objects.create(source=f"{__name__}.{name}", event_id="evt_1")
-    assert post(url) == 200
-
-
 @pytest.mark.parametrize("asgi", [False, True], ids=["wsgi", "asgi"])
 @pytest.mark.parametrize("style", ASYNC_VIEWS)
 def test_async_view_shares_the_transaction(style: str, asgi: bool) -> None:

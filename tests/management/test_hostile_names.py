@@ -45,4 +45,4 @@ def test_doctor_output_is_escaped(monkeypatch: pytest.MonkeyPatch, network: None
 
 
 def test_error_message_is_escaped() -> None:
-    check(ActionError(f"there is no {HOSTILE}", fix=f"Take {HOSTILE} out.").told)
+    check(ActionError(f"there is no {HOSTILE}", fix=f"Take {HOSTILE} out.").full_message)

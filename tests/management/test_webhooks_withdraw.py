@@ -76,12 +76,9 @@ def test_the_printed_command_withdraws_what_was_counted(wait, emitted, until):
     assert (
         set(Delivery.objects.filter(state="cancelled").values_list("event__public_id", flat=True)) == expected
     )
-    # Version 0.6.0 requires this parameter, and always compares it with `occurred_at`.
-    assert ("since" in Job.objects.get(kind="withdraw").params) != emitted
 
 
 def test_a_job_that_is_run_without_as_of_still_leaves_out_later_events(clock):
-    """Version 0.6.0 neither stores nor reads that parameter."""
     counted = make_event()
     selection = Selection(["order.*"], timezone.now() - timedelta(days=1), as_of=timezone.now())
     clock.advance(minutes=1)

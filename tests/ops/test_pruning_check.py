@@ -7,10 +7,9 @@ from celery.schedules import crontab
 from django.core.management import call_command
 
 from tests.celeryapp import app
-from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
+from tests.support.actions.builders import make_delivery, make_endpoint, make_event
 from tests.support.pipeline.fixtures import Clock
 from webhooks_app import tasks
-from webhooks_app.actions.access import audit
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import pruning_state, transactions
 from webhooks_app.models import Delivery, Event, PipelineLock, Tenant
@@ -124,13 +123,9 @@ def test_setting_replaces_the_detected_schedule(clock, configure):
     assert level() == "failed"
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.3.0"])
-def test_upgrade_causes_no_alarm(clock, release):
+def test_run_without_a_recorded_time_causes_no_alarm(clock):
     make_event(age=30 * DAY + timedelta(hours=23))
-    if release == "0.1.0":
-        audit.record(OPERATOR, "retention.pruned")
-    else:
-        PipelineLock.objects.create(name="prune")
+    PipelineLock.objects.create(name="prune")
     assert level() is None
     clock.advance(days=8)
     assert level() == "failed"

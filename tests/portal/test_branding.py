@@ -35,8 +35,8 @@ def test_every_page_appears_in_the_documented_layout(portal, settings, tmp_path)
 
 
 @pytest.mark.slow
-def test_copy_of_the_base_template_of_0_3_0_still_works(portal, settings):
-    use_templates(settings, TEMPLATES / "release_0_3_0")
+def test_copy_of_the_base_template_works(portal, settings):
+    use_templates(settings, TEMPLATES / "copied_base")
     for path in list_pages():
         page = portal.client.get(path).text
         assert [page.count(text) for text in ("<html", "Account: acme", "<h1")] == [1, 1, 1], path
@@ -56,7 +56,7 @@ def test_copy_of_the_base_template_of_0_3_0_still_works(portal, settings):
         {"verification/v1.py.txt": "Mine"},
     ],
 )
-def test_overrides_that_0_3_0_documents_still_work(portal, settings, tmp_path, templates):
+def test_documented_overrides_work(portal, settings, tmp_path, templates):
     override_templates(settings, tmp_path, templates)
     page = portal.client.get("/portal/security/?done=saved").text
     assert [text for text in ("Mine", "acme", "Saved.", "<h1>Security") if text not in page] == []

@@ -109,13 +109,14 @@ def test_logged_in_user_sees_that_a_link_was_ignored(visitor):
     assert "The link is for another account." in page
 
 
-def test_base_template_with_released_variables_shows_notices(client, settings, tmp_path):
+def test_base_template_with_its_own_markup_shows_notices(client, settings, tmp_path):
     folder = tmp_path / "webhooks_app" / "portal"
     folder.mkdir(parents=True)
     (folder / "theme.html").write_text("theme")
     (folder / "base.html").write_text(
-        '{% include "webhooks_app/portal/theme.html" %} {{ lang }} {{ zone }} {{ menu }} {{ is_partly }} '
-        '{{ done }}{% include "webhooks_app/parts/icons.html" %}{% block main %}{% endblock %}'
+        '{% include "webhooks_app/portal/theme.html" %} {{ lang }} {{ zone }} {{ menu }} '
+        "{{ notice_is_warning }} {{ notice }}"
+        '{% include "webhooks_app/parts/icons.html" %}{% block main %}{% endblock %}'
     )
     settings.TEMPLATES = [{**settings.TEMPLATES[0], "DIRS": [tmp_path]}]
     open_link(client)

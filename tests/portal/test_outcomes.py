@@ -15,7 +15,6 @@ from tests.support.actions import outcomes
 from tests.support.actions.outcomes import LARGE, build_every_reason, publish, record
 from tests.support.pages.portal import ROOT, text_of
 from tests.support.pages.portal_fixtures import actor_of
-from tests.support.sources import ROOT as REPOSITORY
 from webhooks_app import create_portal_link, endpoints, event_type
 from webhooks_app.actions.deliveries import outbox_events
 from webhooks_app.models import Delivery, Partner, PipelineLock, Tenant
@@ -223,20 +222,6 @@ def test_empty_lists_name_the_retention_period(visitor):
         response = client.post(f"{ROOT}{endpoint.public_id}/{page}/", {"since": "1h"})
         assert "Events are kept for 7 days." in response.text
     assert "30 days. A customer can have" in search(visitor("pat@partner:p"), "1001").text
-
-
-@pytest.mark.parametrize("name", ["delivery_list", "delivery_table", "unsent"])
-def test_overridden_template_gets_the_reasons_in_their_own_table(visitor, settings, tmp_path, name):
-    template = f"webhooks_app/portal/{name}.html"
-    (tmp_path / template).parent.mkdir(parents=True)
-    (tmp_path / template).write_text((REPOSITORY / "webhooks_app/templates" / template).read_text() + "Copy")
-    settings.TEMPLATES = [{**settings.TEMPLATES[0], "DIRS": [tmp_path]}]
-    add()
-    publish()
-    add()
-    text = text_of(search(visitor("jo@acme"), "1001"))
-    for part in ("Copy", "Matching events without a delivery", "added after the event", "Send this event"):
-        assert text.count(part) == 1
 
 
 def test_missed_events_have_one_reason_each(visitor):

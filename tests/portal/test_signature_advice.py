@@ -312,19 +312,11 @@ def test_endpoints_share_the_queries(receiver, visitor):
     assert count_queries(1) == count_queries(4)
 
 
-@pytest.mark.parametrize("replaced", ["", "security", "signature_problems"])
-def test_links_to_credentials_stay_in_the_banner_if_the_security_page_is_replaced(
-    receiver, visitor, settings, tmp_path, replaced
-):
-    if replaced:
-        folder = tmp_path / "webhooks_app" / "portal"
-        folder.mkdir(parents=True)
-        (folder / f"{replaced}.html").write_text("The project's own advice")
-        settings.TEMPLATES = [{**settings.TEMPLATES[0], "DIRS": [tmp_path]}]
+def test_links_to_credentials_are_on_the_security_page(receiver, visitor):
     customer = visitor("jo@acme")
     endpoint = create(receiver)
     receiver.status = 401
     deliver()
     urls = (f"/portal/{endpoint.public_id}/", f"/portal/security/?endpoint={endpoint.public_id}")
     has_link = ["?field=headers" in read(customer, url) for url in urls]
-    assert has_link == ([True, False] if replaced else [False, True])
+    assert has_link == [False, True]

@@ -10,12 +10,10 @@ from typing import Any
 
 import amqp
 import pytest
-from django.db import OperationalError, transaction
+from django.db import OperationalError
 
 from scripts.services import RabbitMQ, Server
 from tests.support.brokers.reading import STRUCTURED, Topics, event, let_claims_lapse, until, worker, written
-from webhooks_app import emit
-from webhooks_app.core.ids import topic_event_id
 from webhooks_app.events import record_drafts
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import RefusedRecord, TopicSubscription
@@ -104,9 +102,7 @@ class TestQueues(Topics):
         assert RefusedRecord.objects.get().reason == "has a header that cannot be decoded: cloudEvents_time"
 
     def test_reused_message_id_with_another_body_is_another_event(self, server: Server) -> None:
-        subscription = self.subscribe(self.make(server, "reused"), event_type="order.changed")
-        with transaction.atomic():  # Version 0.2.0 stored the first message under this ID.
-            emit("order.changed", {"n": 0}, event_id=topic_event_id(subscription.public_id, "", "7"))
+        self.subscribe(self.make(server, "reused"), event_type="order.changed")
         publish(server, "reused", [amqp.Message(b'{"n":%d}' % n, message_id="7") for n in (0, 1, 1, 2)])
         with worker():
             until(lambda: 2 in written())

@@ -36,7 +36,7 @@ class TenantInput(forms.TextInput):
 
 
 class AdminMergingForm(MergingForm[M]):
-    """Rejects a page without fingerprints, such as one that release 0.12.0 or earlier has rendered."""
+    """Rejects a submission without fingerprints, which would overwrite other users' changes."""
 
     def find_changes(self) -> Values:
         """Return the arguments that this user changed."""

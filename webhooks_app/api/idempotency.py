@@ -7,7 +7,6 @@ If the process dies between the two steps, the record stays in progress, and it 
 took effect. After `CLAIM_TIMEOUT`, the next request with that key runs the action.
 """
 
-import hashlib
 import json
 import logging
 import re
@@ -156,12 +155,13 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
     # The fingerprint is a keyed hash of the whole request, including its secrets. The hash also covers the
     # caller, so that another caller cannot confirm a guessed secret by producing the same fingerprint.
     caller = hash_caller(actor)
-    content = [request.method, path, request.META.get("QUERY_STRING", ""), payload]
-    serialized = _serialize([caller, key, *content], HashingEncoder)
+    query = request.META.get("QUERY_STRING", "")
+    serialized = _serialize([caller, key, request.method, path, query, payload])
+    fingerprints = get_fingerprints(_FINGERPRINT_PURPOSE)
     values = {
         "method": request.method,
         "path": path[:_MAX_PATH_LENGTH],
-        "fingerprint": get_fingerprints(_FINGERPRINT_PURPOSE).compute(serialized),
+        "fingerprint": fingerprints.compute(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
         "expires_at": now + IdempotencyRecord.RETENTION_PERIOD,
@@ -171,11 +171,10 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         new_record = IdempotencyRecord(caller=caller, key=key, **values)
         return HeldKey(_insert_record(actor, new_record), operation, actor)
     if existing.expires_at > now:
-        is_same_request = _matches_fingerprint(existing, serialized, content)
+        is_same_request = fingerprints.matches(existing.fingerprint, serialized)
         if is_same_request is None:
-            # The fingerprint cannot be checked, because release 0.2.0 cleared it or because its master key
-            # has been removed. A repeated request must not run twice, so treat a request with the same method
-            # and path as a repeat.
+            # The fingerprint cannot be checked without its master key. A repeated request must not run twice,
+            # so treat a request with the same method and path as a repeat.
             is_same_request = (existing.method, existing.path) == (values["method"], values["path"])
         if not is_same_request:
             raise Conflict("The key was used for a different request", code="idempotency_conflict")
@@ -186,23 +185,11 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
     return HeldKey(_take_over_record(existing, values), operation, actor)
 
 
-def _serialize(value: Any, encoder: type[json.JSONEncoder] = json.JSONEncoder) -> bytes:
+def _serialize(value: Any) -> bytes:
     try:
-        return json.dumps(value, cls=encoder, sort_keys=True, separators=(",", ":")).encode()
+        return json.dumps(value, cls=HashingEncoder, sort_keys=True, separators=(",", ":")).encode()
     except RecursionError:
         raise ParseError("Nested too deeply.") from None
-
-
-def _matches_fingerprint(record: IdempotencyRecord, serialized: bytes, content: list[Any]) -> bool | None:
-    """Return whether `record` was created for this request, or None if its fingerprint cannot be checked."""
-    if record.fingerprint and "." not in record.fingerprint:
-        # Release 0.1.0 stored a plain SHA-256 digest. Keyed fingerprints always contain a dot.
-        return record.fingerprint == hashlib.sha256(_serialize(content)).hexdigest()
-    fingerprints = get_fingerprints(_FINGERPRINT_PURPOSE)
-    if fingerprints.matches(record.fingerprint, serialized):
-        return True
-    # Release 0.2.0 rounded JSON numbers to doubles before hashing, so try that serialization too.
-    return fingerprints.matches(record.fingerprint, _serialize([record.caller, record.key, *content]))
 
 
 def _insert_record(actor: Actor, record: IdempotencyRecord) -> IdempotencyRecord:

@@ -29,7 +29,6 @@ from ..models import OutboxEntry
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.quotas import ROW_BYTES
 from ..pipeline.fan_out.match import read_subscribers
-from .legacy_event_ids import find_legacy_ids
 
 # An event's labels are its type, identity, sequence owner, subject and channels. This is the number of rows
 # and indexes that store a copy of the labels, in addition to the copy in the event's body.
@@ -148,10 +147,6 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: 
     for index, values in enumerate(events):
         with rename_error_paths(partial(to_request_path, str(index))):
             emit_arguments.append(_build_emit_arguments(actor, values, resolve_tenant_id))
-    requested_ids = [values.get("event_id") for values in events]
-    legacy_ids = find_legacy_ids(emit_arguments, requested_ids, is_partner=actor.scope == "partner")
-    for index, event_id in legacy_ids.items():
-        emit_arguments[index]["event_id"] = event_id
     # Each delivery is charged to the storage quota. Count the deliveries before taking any locks, because
     # counting is slow if the caller has many endpoints.
     delivery_counts = [] if actor.scope == "platform" else _count_deliveries(actor, emit_arguments)

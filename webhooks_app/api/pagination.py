@@ -10,13 +10,12 @@ filtered page scans a limited number of rows, so the page can be short or empty 
 
 import hashlib
 import json
-import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from itertools import accumulate
 from typing import Any, Final
 
-from django.core.signing import BadSignature, SignatureExpired, Signer, TimestampSigner
+from django.core.signing import BadSignature, SignatureExpired, TimestampSigner
 from django.db.models import Q, QuerySet
 from drf_spectacular.plumbing import append_meta
 from rest_framework.exceptions import ValidationError
@@ -97,7 +96,7 @@ class KeysetPagination(BasePagination):
         signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {listing_hash.hexdigest()}", sep=".")
         cursor = view.query.get("cursor")
         try:
-            last_key = None if cursor is None else _read_cursor(cursor, signer, request, view)
+            last_key = None if cursor is None else signer.unsign_object(cursor, max_age=CURSOR_LIFETIME)
         except SignatureExpired:
             raise ApiError("cursor_expired") from None
         except BadSignature:
@@ -146,35 +145,3 @@ def _format_filter_for_signing(lookup: str, value: Any, request: Request) -> str
     parameter = {"gte": "since", "lt": "until"}.get(lookup.rpartition("__")[2], "")
     raw_value: str = request.query_params.get(parameter, "")
     return raw_value if is_age(raw_value) else str(value)
-
-
-def _read_cursor(cursor: str, signer: TimestampSigner, request: Request, view: Any) -> Key:
-    """Return the key that a cursor contains. Raise BadSignature or SignatureExpired if it is not valid."""
-    try:
-        return list(signer.unsign_object(cursor, max_age=CURSOR_LIFETIME))
-    except SignatureExpired:
-        raise
-    except BadSignature:
-        return _read_legacy_cursor(cursor, request, view)
-
-
-def _read_legacy_cursor(cursor: str, request: Request, view: Any) -> Key:
-    """Read a cursor issued by release 0.1.0, so that a client can continue paging after an upgrade."""
-    key, fingerprint, issued_at = Signer(salt="webhooks_app.api.cursor.2", sep=".").unsign_object(cursor)
-    # Release 0.1.0 signed the names of the query parameters instead of the ORM lookups. It signed the parsed
-    # values of `since`, `until` and `http_status`, and the raw values of the other parameters.
-    fields = view.operation.query().fields
-    filters = sorted(
-        (
-            name,
-            str(fields[name].run_validation(value)) if name in ("since", "until", "http_status") else value,
-        )
-        for name, value in request.query_params.items()
-        if name not in ("limit", "cursor")
-    )
-    listing = json.dumps([hash_caller(request.auth), request.path, filters])
-    if fingerprint != hashlib.sha256(listing.encode()).hexdigest()[:32]:
-        raise BadSignature("The cursor belongs to a different caller, list or set of filters.")
-    if time.time() - issued_at > CURSOR_LIFETIME.total_seconds():
-        raise SignatureExpired("The cursor has expired.")
-    return list(key)

@@ -69,35 +69,11 @@ ROUTES_BY_NAME: Final = {
     "docs": "v1/docs/",
     "docs-script": "v1/docs/redoc.js",
 }
-# URL names from release 0.1.0, which projects can still pass to `reverse()`. Requests match the paths above.
-ROUTES_BY_ALIAS: Final = {
-    "attempt": "v1/attempts/<str:id>",
-    "audit": "v1/audit",
-    "deliveries": "v1/deliveries",
-    "deliveries-retry": "v1/deliveries/bulk-retry",
-    "delivery": "v1/deliveries/<str:id>",
-    "event": "v1/events/<str:id>",
-    "event-types": "v1/event-types",
-    "events": "v1/events",
-    "events-batch": "v1/events/batch",
-    "job": "v1/jobs/<str:id>",
-    "jobs": "v1/jobs",
-    "webhook": "v1/webhooks/<str:id>",
-    "webhook-attempts": "v1/webhooks/<str:id>/attempts",
-    "webhook-deliveries": "v1/webhooks/<str:id>/deliveries",
-    "webhook-missed": "v1/webhooks/<str:id>/missed",
-    "webhook-recover": "v1/webhooks/<str:id>/recover",
-    "webhook-rotate": "v1/webhooks/<str:id>/rotate-secret",
-    "webhooks": "v1/webhooks",
-    "webhooks-health": "v1/webhooks/health",
-    "webhooks-match": "v1/webhooks/match",
-}
 
 
 def build_patterns(get_view: Callable[[str], View]) -> list[URLPattern]:
     """Return the URL patterns with the view for each name. The last pattern catches unknown paths."""
-    routes = ROUTES_BY_NAME | ROUTES_BY_ALIAS
     return [
-        *(route(pattern, get_view(name), name=name) for name, pattern in routes.items()),
+        *(route(pattern, get_view(name), name=name) for name, pattern in ROUTES_BY_NAME.items()),
         re_path(r"^v1(?:/.*)?$", pass_own_arguments(get_view("route-not-found")), name="route-not-found"),
     ]

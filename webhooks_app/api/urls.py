@@ -7,7 +7,7 @@ from django.views.decorators.http import require_safe
 from rest_framework.routers import SimpleRouter
 
 from ..conf.routing import View, reverse_url
-from .routes import ROUTES_BY_ALIAS, build_patterns
+from .routes import build_patterns
 from .views.audit import AuditViewSet
 from .views.base import RouteNotFound
 from .views.broadcasts import BroadcastViewSet
@@ -66,7 +66,7 @@ VIEWS_BY_NAME: dict[str, View] = {
     "docs-redirect": redirect_to_docs,
     "docs": Docs.as_view(),
     "docs-script": DocsScript.as_view(),
-    **dict.fromkeys([*ROUTES_BY_ALIAS, "route-not-found"], RouteNotFound.as_view()),
+    "route-not-found": RouteNotFound.as_view(),
 }
 
 app_name = "webhooks_app"

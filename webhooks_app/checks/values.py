@@ -1,19 +1,16 @@
-"""Checks of keys, policies, redaction rules and retired settings."""
+"""Checks of keys, policies and redaction rules."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 
 from .. import conf
 from ..conf.development import is_development
-from ..conf.parsers import is_blank
 from ..core.events.field_names import find_unreplaced_fields, is_covered
 from ..core.events.redaction import Redactions, list_redacted_paths
 from ..core.matching.subscriptions import matches
-from ..core.retries.overrides import get_clamping_warnings
 from ..core.retries.policies import PRESETS
 from .messages import build_message
 
@@ -41,23 +38,6 @@ def check_master_keys(settings: conf.Settings) -> Iterator[CheckMessage]:
             "If the key comes from an environment variable, check that the variable is set. "
             "To generate the first key, run: openssl rand -base64 32",
         )
-
-
-def check_retired_settings(settings: conf.Settings) -> Iterator[CheckMessage]:
-    raw = getattr(django_settings, "WEBHOOKS", {})
-    for key, hint in conf.RETIRED_SETTINGS.items():
-        if isinstance(raw, Mapping) and key in raw:
-            yield build_message("W010", f'WEBHOOKS["{key}"] is no longer used and has no effect.', hint)
-
-
-def check_blank_names(settings: conf.Settings) -> Iterator[CheckMessage]:
-    for key in ("API_VERSION", "NODE_NAME", "QUEUE_NAME", "BULK_QUEUE_NAME"):
-        if is_blank(getattr(settings, key)):
-            yield build_message(
-                "W017",
-                f'WEBHOOKS["{key}"] contains only whitespace, which is used as the value.',
-                "Set a visible value, or remove the setting to use its default.",
-            )
 
 
 def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -91,18 +71,6 @@ def _check_names(keys: str, names: Iterable[str] | None, known: Collection[str])
                 "E009",
                 f'WEBHOOKS{keys} contains "{name}", which does not exist.',
                 f"Known names: {', '.join(known)}.",
-            )
-
-
-def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
-    """Report the values of custom policies that were adjusted to fit within POLICY_BOUNDS."""
-    raw = getattr(django_settings, "WEBHOOKS", {})
-    for name, policy in settings.POLICIES.items():
-        for text in get_clamping_warnings(raw["POLICIES"][name], policy):
-            yield build_message(
-                "W012",
-                f'WEBHOOKS["POLICIES"]["{name}"]: {text}',
-                "Change the value in POLICIES, or set a bound in POLICY_BOUNDS that allows the value.",
             )
 
 
@@ -186,11 +154,8 @@ def _find_unredacted_successors(retired: "EventType", redactions: Redactions) ->
 
 
 CHECKS = (
-    check_retired_settings,
-    check_blank_names,
     check_default_policy,
     check_chosen_names,
-    check_clamped_policies,
     check_url_proof,
     check_redaction,
     check_renamed_redactions,

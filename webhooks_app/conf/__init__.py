@@ -23,7 +23,7 @@ from django.core.signals import setting_changed
 
 from ..core.addresses.host_patterns import parse_deny_pattern, split_entries
 from ..core.retries.overrides import Bounds, build_custom_policy
-from ..core.retries.policies import PRESETS, QUICK, STANDARD, Policy
+from ..core.retries.policies import PRESETS, QUICK, Policy
 from ..core.validation import InvalidValue
 from ..exceptions import ConfigurationError
 from ..runtime.logs import LogLimiter
@@ -45,7 +45,6 @@ __all__ = [
     "KEY_BYTES",
     "MAX_NODE_NAME_LENGTH",
     "QUEUES",
-    "RETIRED_SETTINGS",
     "SOURCE_SETTINGS",
     "TENANT_RATE_LIMIT",
     "UNPROVEN_RATE_LIMIT",
@@ -69,12 +68,8 @@ _error_log = LogLimiter(seconds=math.inf)
 SOURCE_SETTINGS = frozenset({"WEBHOOKS", "DEBUG", "ALLOWED_HOSTS"})
 # The parser and the error hint of each setting, by name.
 _FIELDS = {each.name: each.metadata for each in fields(Settings)}
-# Settings of earlier releases, which are accepted but ignored. Each value is the hint that a system check
-# shows in its warning about the setting.
-RETIRED_SETTINGS = {
-    "PIN_TO_CORE": "Remove it. Worker processes no longer need a dedicated core.",
-    "SLOW_QUEUE_NAME": "Remove it, and let the workers of that queue consume QUEUE_NAME.",
-}
+# A looser match would suggest an unrelated setting that merely shares a word with the key.
+_MIN_NAME_SIMILARITY = 0.85
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,15 +131,7 @@ def require_valid(*names: str) -> None:
 @lru_cache(maxsize=1)
 def policies() -> Mapping[str, Policy]:
     """Return the presets and the project's custom policies by name."""
-    found = {**PRESETS, **current().POLICIES}
-    if not current().POLICY_PROTOCOLS:
-        found = {
-            name: replace(
-                policy, default_signing=STANDARD.default_signing, default_format=STANDARD.default_format
-            )
-            for name, policy in found.items()
-        }
-    return MappingProxyType(found)
+    return MappingProxyType({**PRESETS, **current().POLICIES})
 
 
 def node_name() -> str:
@@ -188,7 +175,7 @@ def load() -> tuple[Settings, tuple[Problem, ...]]:
                 values[key] = _FIELDS[key]["parser"](value)
             except (TypeError, ValueError) as error:
                 problems.append(Problem(key, str(error), _FIELDS[key]["hint"]))
-        elif key not in RETIRED_SETTINGS:
+        else:
             problems.append(_describe_unknown_key(str(key)))
     bounds = values.get("POLICY_BOUNDS", Bounds())
     values["POLICIES"], policy_problems = _build_policies(values.get("POLICIES", {}), bounds)
@@ -215,8 +202,9 @@ def _build_policies(
 
 
 def _describe_unknown_key(key: str) -> Problem:
-    similar = difflib.get_close_matches(key.upper(), _FIELDS, n=1)
-    hint = f"Did you mean {similar[0]}?" if similar else f"Known settings: {', '.join(_FIELDS)}."
+    similar = difflib.get_close_matches(key.upper(), _FIELDS, n=1, cutoff=_MIN_NAME_SIMILARITY)
+    advice = f"Did you mean {similar[0]}?" if similar else "Correct its name, or remove it."
+    hint = f"{advice} If you have upgraded the app, its changelog says what replaces a removed setting."
     return Problem(key, "is not a setting", hint)
 
 

@@ -71,21 +71,18 @@ class Settings:
     )
     EMIT_DATABASE: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     QUEUE: str = field(default="celery", metadata=_parsed_by(parse.choice(*QUEUES)))
-    QUEUE_NAME: str = field(default="webhooks", metadata=_parsed_by(parse.label))
-    BULK_QUEUE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.label)))
+    QUEUE_NAME: str = field(default="webhooks", metadata=_parsed_by(parse.string))
+    BULK_QUEUE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     POLL_INTERVAL_SECONDS: float | None = field(
         default=None, metadata=_parsed_by(parse.optional(parse.number(0.01, 5)))
     )
     NODE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.node_name)))
     REQUIRE_ATOMIC: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     REQUIRE_TENANT: bool = field(default=False, metadata=_parsed_by(parse.boolean))
-    IMPLICIT_MODEL_EVENTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     DEFER_MODEL_EVENTS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
-    SUBJECTS_AS_OWNERS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
-    API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.label))
+    API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.string))
     PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
-    PIN_SNAPSHOT_ENDPOINTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     MAX_BODY_BYTES: int = field(default=262_144, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
     WARN_BODY_BYTES: int = field(default=20_000, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
     RETENTION_DAYS: int = field(default=30, metadata=_parsed_by(parse.integer(1, 3_650)))
@@ -100,7 +97,6 @@ class Settings:
     POLICIES: Mapping[str, Policy] = field(
         default_factory=dict, metadata=_parsed_by(parse.dictionary, POLICIES_HINT)
     )
-    POLICY_PROTOCOLS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     POLICY_BOUNDS: Bounds = field(
         default_factory=Bounds,
         metadata=_parsed_by(
@@ -292,7 +288,6 @@ class Settings:
         default=(), metadata=_parsed_by(parse_event_classes, 'Write {"orders": ["order.*"]}.')
     )
     KEEP_ALL_RESPONSES: bool = field(default=False, metadata=_parsed_by(parse.boolean))
-    KEEP_LATEST_RESPONSE: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     TRACING: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     TESTING: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     # The lowest accepted quota, 2 GiB, is enough for the largest recovery job.
@@ -318,11 +313,6 @@ class Settings:
             with translation.override(None):
                 return format_user_agent(str(self.PRODUCT_NAME))
         return self.PRODUCT_NAME and format_user_agent(self.PRODUCT_NAME)
-
-    @property
-    def numbers_subjects(self) -> bool:
-        """Whether each subject has a sequence counter."""
-        return self.SUBJECT_SEQUENCES and self.SUBJECTS_AS_OWNERS
 
     @property
     def allows_insecure_urls(self) -> bool:

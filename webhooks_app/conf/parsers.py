@@ -42,11 +42,6 @@ def string(value: Any) -> str:
     return trim(value)
 
 
-def label(value: Any) -> str:
-    """Parse a string, but keep one that has only whitespace. A system check warns about that."""
-    return str(value) if value and is_blank(value) else string(value)
-
-
 def file_path(value: Any) -> str:
     return string(str(value) if isinstance(value, PurePath) else value)
 
@@ -214,9 +209,9 @@ def api_rate_limits(value: Any) -> dict[str, int]:
 
 
 def node_name(value: Any) -> str:
-    if len(label(value)) > MAX_NODE_NAME_LENGTH:
+    if len(string(value)) > MAX_NODE_NAME_LENGTH:
         raise ValueError(f"must have at most {MAX_NODE_NAME_LENGTH} characters")
-    return label(value)
+    return string(value)
 
 
 def email(value: Any) -> str:

@@ -17,7 +17,6 @@ from typing import Any, Unpack, cast
 
 from django.db.models import Model
 
-from .. import conf
 from ..core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..event_types.connected import describe_by_field_names, is_generated_type, register_connected_type
 from ..events import emit
@@ -55,9 +54,9 @@ def connect_model(
     only_if_changed: bool | Sequence[str] = False,
     include_previous: bool = False,
     skip_unsubscribed: bool = False,
-    include_proxies: bool | None = None,
-    include_children: bool | None = None,
-    include_many_to_many: bool | None = None,
+    include_proxies: bool = True,
+    include_children: bool = True,
+    include_many_to_many: bool = True,
     include_set_null: bool = False,
     register_types: bool = False,
     use_loaded_relations: bool = False,
@@ -84,8 +83,7 @@ def connect_model(
         only_if_changed: True to emit "updated" only if the data changed, or the paths in the data to compare.
         include_previous: Whether "updated" has the previous values of the changed fields in `_previous`.
         skip_unsubscribed: Whether to skip events for which `has_subscribers()` is false.
-        include_proxies: Whether writes through proxies emit events. This and the next two arguments default
-            to the setting IMPLICIT_MODEL_EVENTS.
+        include_proxies: Whether writes through proxies emit events.
         include_children: Whether saves of child models emit events.
         include_many_to_many: Whether a change to a many-to-many field counts as an update.
         include_set_null: Whether a foreign key that `on_delete` changes counts as an update.
@@ -102,6 +100,10 @@ def connect_model(
     sources = cast("Mapping[str, Value]", values)
     _validate(model, events, sources)
     _validate_functions(model, serializer, sources, context=context, condition=condition)
+    if None in (include_proxies, include_children, include_many_to_many):
+        raise ConfigurationError(
+            "include_proxies, include_children and include_many_to_many must be True or False."
+        )
     if absolute_urls and (context is not None or not is_drf_serializer(serializer)):
         raise ConfigurationError("absolute_urls requires a DRF serializer without the context argument.")
     compared = _clean_only_if_changed(only_if_changed, include_previous=include_previous)
@@ -117,12 +119,6 @@ def connect_model(
                 f"{model.__name__} is already connected. List all its events and relations in one call."
             )
         return
-    # `current()` would raise an error at startup, before the system checks can list the invalid settings.
-    settings, _ = conf.load()
-
-    def is_included(option: bool | None) -> bool:
-        return settings.IMPLICIT_MODEL_EVENTS if option is None else option
-
     serialize = adapt_pydantic_schema(serializer) if is_pydantic_schema(serializer) else serializer
     binding = Binding(
         model,
@@ -133,8 +129,8 @@ def connect_model(
             for name, value in sources.items()
         },
         frozenset(related),
-        include_proxies=is_included(include_proxies),
-        include_children=is_included(include_children),
+        include_proxies=include_proxies,
+        include_children=include_children,
         condition=condition,
         only_if_changed=compared,
         include_previous=include_previous,
@@ -149,7 +145,7 @@ def connect_model(
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
         register = partial(receivers.watch_relations, binding)
         register(watches)
-        if is_included(include_many_to_many):
+        if include_many_to_many:
             relations.watch_many_to_many(model, register)
         if include_set_null:
             relations.watch_set_null(model, register)

@@ -55,7 +55,6 @@ _SETTINGS_AFTER_COMMIT = (
     "QUEUE",
     "REQUIRE_ATOMIC",
     "SUBJECT_SEQUENCES",
-    "SUBJECTS_AS_OWNERS",
     "TRACING",
 )
 
@@ -355,8 +354,8 @@ def _writes_after_commit(using: str) -> bool:
 
 
 def _write_event(entry: _Entry, draft: Draft, using: str) -> None:
-    # These are read at startup and for every transaction, where an invalid value must not raise an error.
-    require_valid("DEFER_MODEL_EVENTS", "IMPLICIT_MODEL_EVENTS")
+    # This setting is read for every transaction, where an invalid value must not raise an error.
+    require_valid("DEFER_MODEL_EVENTS")
     _resolve_failures(entry, using)
     if not _writes_after_commit(using):
         (ref,) = record_drafts([draft], using)

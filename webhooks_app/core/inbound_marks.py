@@ -2,8 +2,7 @@
 
 A worker without a handler ignores an event only if it has no mark.
 
-The mark is a prefix of the query string in the event's stored headers. A worker of an earlier release would
-pass a new key to handlers as a header, whereas it parses this prefix as empty fields, and skips them.
+The mark is a prefix of the query string in the event's stored headers, which parses as empty fields.
 """
 
 from collections.abc import Mapping
@@ -12,6 +11,8 @@ from typing import Final
 # The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
 QUERY_KEY: Final = ":query"
 HANDLER_MARK: Final = "&&"
+# A key that some stored events have. If its value is "batch", the body is an array around the event.
+BODY_FORM_KEY: Final = ":legacy"
 # The error of a request whose events a project's provider class could not list. It always gets the mark.
 PROVIDER_CLASS_ERROR: Final = "provider_class_error"
 

@@ -22,7 +22,7 @@ INBOUND_PROGRESS = "inbound"
 # Until then, it is the start of the first run.
 NOTIFICATIONS_COMPLETED = "notifications:completed"
 # This replaces the outbox's alias in the name of the fan-out lock for operational events. Do not change it:
-# workers of earlier releases use the same lock during a rolling upgrade.
+# all workers must use the same lock, also during a rolling upgrade.
 OPERATIONAL_LOCK_NAME = "own events"
 
 

@@ -12,8 +12,8 @@ from ..models import PipelineLock
 from . import transactions
 from .transactions import atomic_with_client_timeouts
 
-# The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. Earlier releases
-# also create it in their first run.
+# The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. The first run
+# creates it.
 CHECKPOINT_LOCK = "prune"
 # The `ExpiringLock` of the worker that is pruning.
 CLAIM_LOCK = "prune:claimed_until"

@@ -10,7 +10,6 @@ from typing import Any, Final, NamedTuple
 
 from django.db import connections
 
-from .. import conf
 from ..core.batches import BATCH_FORMATS, BatchOptions, read_batch_options
 from ..core.chat.responses import ChatTarget, find_chat_target
 from ..core.chat.urls import find_url_tokens, is_masked, request_confirmation
@@ -353,7 +352,7 @@ def _parse_format_history(endpoint: _AnyEndpoint) -> Iterator[tuple[float, Forma
             fields=frozenset(entry["fields"]),
             acknowledged=frozenset(history[0]["acknowledged_fields"]),
             endpoint=_build_info(endpoint) if body_format and body_format.uses_endpoint else NO_ENDPOINT,
-            pinned=read_pinned_versions(entry, pins_snapshots=conf.current().PIN_SNAPSHOT_ENDPOINTS),
+            pinned=read_pinned_versions(entry),
             versioned_schema_url=entry.get("versioned_schema_url") is True,
         )
         yield entry["since"], options

@@ -9,7 +9,6 @@ import json
 import logging
 import math
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
@@ -228,14 +227,6 @@ def _validate_example(name: str, example: Any, validator: Validator | None) -> A
         return None
     if validator is None or (violation := find_first_error(validator, serialized)) is None:
         return serialized
-    # django-webhooks-app 0.2.0 validated the example before serializing it, so it accepted a Decimal as a
-    # number. An example that is valid in that way causes only a warning.
-    with suppress(ValueError):
-        if validator.is_valid(example):
-            logger.warning(
-                "The example for %s does not match its schema when it is sent: %s", name, violation
-            )
-            return serialized
     raise ConfigurationError(f"the example for {name} does not match its schema: {violation}")
 
 

@@ -22,7 +22,7 @@ from ..models import ReceivedEvent
 from .lost_writes import WriteWatch
 from .request_bodies import buffer_chunked_body
 from .verification import verify
-from .view_names import SourceName, build_default_name, build_explicit_name, get_view_instance
+from .view_names import build_default_name, build_explicit_name, get_view_instance
 
 logger = logging.getLogger("webhooks_app.inbound")
 
@@ -165,7 +165,7 @@ class _WebhookView:
             raise VerificationError("invalid_body", 'each event must be an object with an "id"')
         return events
 
-    def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> SourceName:
+    def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         if self.source:
             return build_explicit_name(_resolve_option(self.source, request))
         # If the keys depend on the request, the URL's arguments identify the sender, as in
@@ -247,15 +247,11 @@ def _parse_body(body: bytes) -> Any:
         raise VerificationError("invalid_body", "the body is not valid JSON") from None
 
 
-def _record_event(alias: str, name: SourceName, event_id: str) -> bool:
+def _record_event(alias: str, source: str, event_id: str) -> bool:
     """Record an event ID and return whether it is new. A concurrent duplicate waits for this transaction."""
-    events = ReceivedEvent.objects.using(alias)
     try:
         with transaction.atomic(using=alias):
-            events.create(source=name.current, event_id=event_id)
+            ReceivedEvent.objects.using(alias).create(source=source, event_id=event_id)
     except IntegrityError:
         return False
-    # Release 0.2.0 of this app may have recorded the event under another source name, `name.previous`. That
-    # name is checked after the insert, because SQLite cannot wait for a write lock in a transaction that has
-    # already read.
-    return name.previous is None or not events.filter(source=name.previous, event_id=event_id).exists()
+    return True

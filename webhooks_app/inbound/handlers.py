@@ -21,7 +21,6 @@ from ..exceptions import ConfigurationError
 from ..runtime.callbacks import get_function_name
 from ..runtime.logs import LogLimiter
 from .forms import has_form_body, parse_files, parse_form
-from .legacy import BATCH
 from .proofs import Proof, get_proof
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -147,33 +146,16 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     return register
 
 
-def match_handlers(
-    webhook: InboundWebhook, legacy_marker: str = ""
-) -> Iterator[tuple[Handler, InboundWebhook]]:
-    """Yield each matching handler with the copy of the event to pass to it.
-
-    `legacy_marker` is set if release 0.2.0 of this app would have stored the event with an empty type (see
-    `inbound.legacy`).
-    A handler that matches the empty type still receives such an event, with the same kind of body as in that
-    release.
-    """
+def match_handlers(webhook: InboundWebhook) -> Iterator[tuple[Handler, InboundWebhook]]:
+    """Yield each matching handler with the copy of the event to pass to it."""
     for entry in _entries:
-        argument = replace(webhook, headers=dict(webhook.headers), query=dict(webhook.query))
-        matches_type = entry.matches(webhook.provider, webhook.type)
-        if legacy_marker and entry.matches(webhook.provider, ""):
-            yield entry.handler, argument if matches_type else replace(argument, type="")
-        elif matches_type:
-            # A BATCH event is stored as an array of one item. The slice removes the brackets.
-            yield (
-                entry.handler,
-                replace(argument, body=webhook.body[1:-1]) if legacy_marker == BATCH else argument,
-            )
+        if entry.matches(webhook.provider, webhook.type):
+            yield entry.handler, replace(webhook, headers=dict(webhook.headers), query=dict(webhook.query))
 
 
-def has_handler(provider: str, event_type: str, legacy_marker: str = "") -> bool:
+def has_handler(provider: str, event_type: str) -> bool:
     """Return whether `match_handlers()` finds a handler for such an event in this process."""
-    types = (event_type, "") if legacy_marker else (event_type,)
-    return any(entry.matches(provider, name) for entry in _entries for name in types)
+    return any(entry.matches(provider, event_type) for entry in _entries)
 
 
 def warn_about_similar_types(provider: str, event_type: str) -> None:

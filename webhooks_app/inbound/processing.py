@@ -14,14 +14,13 @@ from uuid import uuid4
 from django.db.models import F, QuerySet
 
 from ..conf import current
-from ..core.inbound_marks import QUERY_KEY, add_handler_mark
+from ..core.inbound_marks import BODY_FORM_KEY, QUERY_KEY, add_handler_mark
 from ..core.retries.policies import STANDARD
 from ..db.transactions import db_now
 from ..models import InboundEvent
 from ..models.inbound import HANDLER_MISSING, WORKER_LOST
 from ..runtime.callbacks import call_synchronously, get_function_name
 from .handlers import InboundWebhook, match_handlers
-from .legacy import LEGACY_KEY
 from .schedule import build_failure, filter_due, record_progress
 from .triage import DueEvent, read_due_events, triage_events
 
@@ -88,7 +87,7 @@ def extend_claims(alias: str, events: Collection[InboundEvent]) -> None:
 
 def process_event(alias: str, event: InboundEvent) -> None:
     """Call the handlers of a claimed event and record the outcome."""
-    # A worker of an earlier release can leave an event pending after its last attempt.
+    # A stored event can be pending although it has used its last attempt.
     error = WORKER_LOST if event.attempts > STANDARD.max_attempts else _call_handlers(event)
     now = db_now(alias)
     row = _filter_claimed(alias, event)
@@ -112,7 +111,7 @@ def process_due() -> None:
 
 def _call_handlers(event: InboundEvent) -> str:
     """Call the event's handlers until one fails. Return the error, or an empty string."""
-    handlers = list(match_handlers(_build_webhook(event), event.headers.get(LEGACY_KEY, "")))
+    handlers = list(match_handlers(_build_webhook(event)))
     for handler, webhook in handlers:
         try:
             call_synchronously(handler, webhook)
@@ -137,13 +136,15 @@ def _record_failure(
 
 
 def _build_webhook(event: InboundEvent) -> InboundWebhook:
+    body = bytes(event.body or b"")
+    internal_keys = (QUERY_KEY, BODY_FORM_KEY)
     return InboundWebhook(
         provider=event.provider,
         tenant=event.tenant_id or None,
         id=event.event_id,
         type=event.type,
-        body=bytes(event.body or b""),
-        headers={name: value for name, value in event.headers.items() if name not in (QUERY_KEY, LEGACY_KEY)},
+        body=body[1:-1] if event.headers.get(BODY_FORM_KEY) == "batch" else body,
+        headers={name: value for name, value in event.headers.items() if name not in internal_keys},
         query=dict(parse_qsl(event.headers.get(QUERY_KEY, ""), keep_blank_values=True)),
         received_at=event.received_at,
         attempt=event.attempts,

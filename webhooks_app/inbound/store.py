@@ -16,9 +16,8 @@ from ..db.dialect import get_column_types
 from ..db.transactions import open_cursor
 from ..models import InboundEvent
 from ..pipeline import publisher
-from .deduplication import assign_ids, has_collision, record_if_duplicate_request
+from .deduplication import assign_ids, has_collision
 from .handlers import has_handler
-from .legacy import BATCH, LEGACY_KEY
 from .providers import InboundRequest, Provider, ProviderEvent
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -69,17 +68,10 @@ def store_request(
     rows: Any = SimpleLazyObject(
         lambda: InboundEvent.objects.filter(provider=provider_name, tenant_id=tenant or "")
     )
-    # If the request is a batch or has a malformed event, release 0.2.0 of this app may have stored an earlier
-    # copy of the whole request as one row. That row must be recognized, so that the provider's retry is not
-    # stored again.
-    may_be_stored_whole = any(event.problem or event.legacy_marker == BATCH for event in events)
-    if may_be_stored_whole and record_if_duplicate_request(rows, provider, request):
-        return
-    legacy_headers = {LEGACY_KEY: events[0].legacy_marker} if events[0].legacy_marker else {}
-    headers = select_headers(provider, request) | legacy_headers
+    headers = select_headers(provider, request)
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
-        assigned = assign_ids(rows, provider, request, events)
+        assigned = assign_ids(rows, events)
         # Insert the rows in ID order, so that two requests that contain the same events cannot deadlock.
         values = [
             (*account, storage_id, *_build_columns(provider_name, assigned[storage_id], headers))
@@ -112,7 +104,7 @@ def _build_columns(provider_name: str, event: ProviderEvent, headers: dict[str, 
     event_type = escape_unprintable(str(event.type))[:MAX_TYPE_LENGTH]
     # A request that the project's class could not read may contain events that have a handler.
     is_unread = event.problem == PROVIDER_CLASS_ERROR
-    if is_unread or has_handler(provider_name, event_type, headers.get(LEGACY_KEY, "")):
+    if is_unread or has_handler(provider_name, event_type):
         headers = add_handler_mark(headers)
     state = InboundEvent.State.PENDING
     # The values follow the order of _COLUMN_TYPES. The two zeros are `attempts` and `repeats`.

@@ -18,7 +18,6 @@ from ..models import InboundEvent
 from ..models.inbound import HANDLER_MISSING, WORKER_LOST
 from ..runtime.logs import LogLimiter
 from .handlers import has_handler, warn_about_similar_types
-from .legacy import LEGACY_KEY
 from .schedule import build_failure, filter_due, record_progress
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -100,7 +99,7 @@ def triage_events(alias: str, *, skip_suspects: bool = False) -> Triage:
 
 
 def _has_handler(event: DueEvent) -> bool:
-    return has_handler(event.provider, event.type, event.headers.get(LEGACY_KEY, ""))
+    return has_handler(event.provider, event.type)
 
 
 def _ignore(due: QuerySet[InboundEvent], ids: Collection[int], now: datetime) -> int:

@@ -1,7 +1,9 @@
-"""The name under which a receiving view records the IDs of the events that it has handled."""
+"""The name under which a receiving view records the IDs of the events that it has handled.
+
+The name is stored in `ReceivedEvent.source`. If a view's name changed, it would handle its events again.
+"""
 
 import sys
-from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final
@@ -15,23 +17,13 @@ MAX_SOURCE_LENGTH: Final = 64
 DIGEST_LENGTH: Final = 24
 
 
-@dataclass(frozen=True, slots=True)
-class SourceName:
-    """The value of `ReceivedEvent.source` for a view. An event ID is handled once per source name."""
-
-    current: str
-    # The name that release 0.2.0 of this app used, if it differs. Nothing is stored under this name any more.
-    # It is only looked up, to recognize a sender's retries after an upgrade.
-    previous: str | None = None
-
-
-def build_explicit_name(source: object) -> SourceName:
+def build_explicit_name(source: object) -> str:
     """Return the name for a `source` argument, shortened with a digest if the column cannot hold it."""
     name = str(source)
-    return SourceName(name if len(name) <= MAX_SOURCE_LENGTH and "\0" not in name else _append_digest(name))
+    return name if len(name) <= MAX_SOURCE_LENGTH and "\0" not in name else _append_digest(name)
 
 
-def build_default_name(view: Any, request: HttpRequest, sender: str | None) -> SourceName:
+def build_default_name(view: Any, request: HttpRequest, sender: str | None) -> str:
     """Return a name that distinguishes a view from all other views.
 
     Args:
@@ -41,16 +33,16 @@ def build_default_name(view: Any, request: HttpRequest, sender: str | None) -> S
         sender: Identifies the sender if the view looks up its keys for each request, because two senders can
             use the same event ID. It is None if the view has fixed keys.
     """
-    previous_name = f"{view.__module__}.{getattr(view, '__qualname__', '')}"[-MAX_SOURCE_LENGTH:]
+    plain_name = f"{view.__module__}.{getattr(view, '__qualname__', '')}"[-MAX_SOURCE_LENGTH:]
     view_class = _get_view_class(view)
     path, is_path_unique = _get_dotted_path(view_class or view)
     match = request.resolver_match
     if view_class and (_has_arguments(view) or (match and _has_arguments(match.func))):
         is_path_unique = False
-    if is_path_unique and view_class is None and sender is None and path == previous_name:
-        return SourceName(path)
+    if is_path_unique and view_class is None and sender is None and path == plain_name:
+        return path
     route = "" if is_path_unique else match.route if match else request.path
-    return SourceName(_append_digest(path, route, sender or ""), previous_name)
+    return _append_digest(path, route, sender or "")
 
 
 def get_view_instance(view: Any) -> Any:

@@ -8,7 +8,6 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext
 
-from .. import conf
 from ..core.batches import read_batch
 from ..core.events.versions import PinnedVersions, read_pinned_versions
 from ..core.json import stored_json
@@ -218,7 +217,7 @@ class Endpoint(TolerantJsonModel):
     def pinned_versions(self) -> PinnedVersions | None:
         """The payload versions that the endpoint is pinned to, or None if it follows the current ones."""
         entry = self.formats[0] if self.formats else {}
-        return read_pinned_versions(entry, pins_snapshots=conf.current().PIN_SNAPSHOT_ENDPOINTS)
+        return read_pinned_versions(entry)
 
     @property
     def payload_mode(self) -> str:
@@ -502,7 +501,7 @@ class Downtime(models.Model):
     """
 
     id = models.BigAutoField(primary_key=True)
-    # Earlier releases do not know this table, and must still be able to delete endpoints during an upgrade.
+    # The database has no constraint for this key, so only Django's deletion removes an endpoint's rows.
     endpoint = models.ForeignKey(
         Endpoint, on_delete=models.CASCADE, db_constraint=False, related_name="downtimes"
     )

@@ -17,8 +17,7 @@ from .search_key import NumberSuffix, SearchKey
 from .utc_datetime import UTCDateTimeField
 
 # The `outbox_alias` of a replay copy, which is a replayed event that has a new ID. The copy's body is built
-# from the original event's body. A worker that runs django-webhooks-app 0.1.0 treats this alias as an
-# unreachable outbox, and therefore leaves the delivery to newer workers.
+# from the original event's body.
 REPLAY_COPY_ALIAS: Final = ""
 IS_OUT_OF_ORDER: Final = Q(IsOutOfOrder("fanned_out_at", "occurred_at", "recorded_at"))
 
@@ -44,8 +43,7 @@ class Event(models.Model):
     sequence = models.BigIntegerField(null=True)
     subject = models.CharField(max_length=256, null=True)
     # Identifies the row of a model event, or the tenant or partner that created the event through the API. It
-    # is empty for other events, and None if an earlier release stored the event. See
-    # `core.matching.debounce`.
+    # is empty for other events, and None if it was not recorded. See `core.matching.debounce`.
     row_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
@@ -59,8 +57,8 @@ class Event(models.Model):
     outbox_alias = models.CharField(max_length=64, null=True)
     outbox_id = models.BigIntegerField(null=True)
     body = models.BinaryField(null=True)
-    # The size of the body in the outbox, which a worker needs before it loads the body. It is None if an
-    # earlier release stored the event.
+    # The size of the body in the outbox, which a worker needs before it loads the body. It is None if the
+    # size was not recorded.
     body_bytes = models.IntegerField(null=True)
     # The endpoint that an operational event is about.
     about_endpoint_id = models.BigIntegerField(null=True, help_text="Never delivered to this endpoint.")

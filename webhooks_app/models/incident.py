@@ -8,8 +8,7 @@ from .endpoint import Endpoint
 class Incident(models.Model):
     """An ongoing failure of an endpoint. The row is deleted when the owner is notified of the recovery."""
 
-    # The foreign key has no database constraint. Earlier releases do not know this table, and their processes
-    # must still be able to delete endpoints during an upgrade.
+    # The database has no constraint for this key, so only Django's deletion removes an endpoint's row.
     endpoint = models.OneToOneField(
         Endpoint, primary_key=True, on_delete=models.CASCADE, db_constraint=False, related_name="incident"
     )

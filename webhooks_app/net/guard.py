@@ -27,15 +27,8 @@ from ..core.addresses.ssrf import (
 )
 from .local_faults import open_datagram_socket
 from .request import NetOptions, StaticHosts
-from .resolver import ABANDON_SECONDS as ABANDON_SECONDS
-from .resolver import INITIAL_DNS_TIMEOUT_SECONDS as INITIAL_DNS_TIMEOUT_SECONDS
-from .resolver import MAX_ADDRESSES as MAX_ADDRESSES
-from .resolver import MAX_CACHE_SECONDS as MAX_CACHE_SECONDS
-from .resolver import MAX_DNS_TRIES as MAX_DNS_TRIES
-from .resolver import MAX_SHARED_QUERIES as MAX_SHARED_QUERIES
 from .resolver import LookupResult as LookupResult
 from .resolver import ResolutionError as ResolutionError
-from .resolver import Resolver as Resolver
 from .resolver import look_up, start_query
 
 

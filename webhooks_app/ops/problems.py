@@ -40,7 +40,7 @@ _STORED_NAMES: Final[Mapping[Check, str]] = {
     flow.check_quarantine: "check_set_aside",
     environment.check_master_keys: "check_master_keys",
 }
-# The cause for a periodic sweep that has stopped, as earlier releases stored it.
+# The stored cause for a periodic sweep that has stopped.
 _SWEEP_CAUSE: Final = "check_tick tick"
 DELIVERIES_CAUSE: Final = "check_deliveries deliveries"
 _NETWORK_CAUSE: Final = f"check_network {network.SUBJECT}"

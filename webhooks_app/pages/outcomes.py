@@ -1,16 +1,14 @@
 """Texts for the reasons why an endpoint has no delivery of an event, and the step that helps."""
 
-from datetime import timedelta
 from typing import Final
 
-from django.utils.timezone import localtime, now
+from django.utils.timezone import now
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.deliveries.reasons import MISMATCHES, Outcome, Reason
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.states import EVENT_ERASED
-from ..models import Event
 from .deliveries import WITHDRAWAL_LABELS
 from .texts import translated
 
@@ -62,9 +60,3 @@ def choose_step(outcome: Outcome) -> str:
     has_expired = endpoint.expires_at is not None and endpoint.expires_at <= now()
     can_resend = outcome.is_missed if outcome.delivery else outcome.is_recoverable
     return "enable" if can_resend and not has_expired and not is_unverified(endpoint.state) else ""
-
-
-def build_event_period(event: Event) -> dict[str, str]:
-    """Return the form values of the second in which the event occurred."""
-    times = {"since": event.occurred_at, "until": event.occurred_at + timedelta(seconds=1)}
-    return {name: f"{localtime(at):%Y-%m-%dT%H:%M:%S}" for name, at in times.items()}

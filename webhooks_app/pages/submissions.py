@@ -70,7 +70,7 @@ def submit_once(
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     fingerprint = _hash_input(request)
-    # During an upgrade, the processes of earlier releases use the token's key too.
+    # The keys are stored, so all processes must build the same ones, also during an upgrade.
     key = f"form:{fingerprint}" if allow_edits else f"portal:{quote(token)[:64]}"
     rows = IdempotencyRecord.objects.using(alias).filter(caller=caller, key=key)
     try:

@@ -22,8 +22,7 @@ CHANNEL: Final = "webhooks_app"
 # worker a second time.
 MERGE_SECONDS: Final = 0.02
 # This payload marks the notification that follows it: that one is only about new events, and its sender will
-# also notify for the next event. The worker then needs neither a poll nor a second wake-up. Workers of
-# earlier releases ignore the mark, and are woken by the notification itself.
+# also notify for the next event. The worker then needs neither a poll nor a second wake-up.
 NEW_EVENTS: Final = "webhooks_app.new_events"
 # If a process commits events at shorter intervals, it merges their notifications to save round trips.
 BURST_SECONDS: Final = 0.005

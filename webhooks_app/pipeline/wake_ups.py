@@ -20,7 +20,6 @@ from ..runtime.process import is_uwsgi_master
 logger = logging.getLogger("webhooks_app.pipeline")
 
 FAN_OUT = "webhooks_app.fan_out"
-DELIVER = "webhooks_app.deliver"
 TICK = "webhooks_app.tick"
 PRUNE = "webhooks_app.prune"
 RUN_JOBS = "webhooks_app.run_jobs"

@@ -110,7 +110,7 @@ def get_link_actor(request: HttpRequest) -> Actor | None:
 
 
 def get_browser_secret(request: HttpRequest) -> str:
-    """Return the secret that this browser's link sessions share. Cookies of earlier releases have none."""
+    """Return the secret that this browser's link sessions share. It is empty if the cookie has none."""
     return _read_cookie(request).browser_secret
 
 

@@ -3,7 +3,6 @@
 The draft is stored in a signed cookie, because Django's session is not available in a cross-site iframe.
 """
 
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from django.core import signing
@@ -33,12 +32,11 @@ def sign_draft(draft: LinkDraft, account_digest: str) -> str:
 
 def load_draft(request: HttpRequest, account: Account) -> LinkDraft | None:
     """Return the browser's draft, unless it has expired or belongs to another account."""
-    # Earlier releases signed their drafts with the second salt.
-    for salt in (account.digest, f"{account.scope}:{account.environment}:{account.id}"):
-        with suppress(signing.BadSignature):
-            value = request.COOKIES.get(COOKIE, "")
-            return LinkDraft(*signing.loads(value, salt=f"{COOKIE}:{salt}", max_age=MAX_AGE_SECONDS))
-    return None
+    value = request.COOKIES.get(COOKIE, "")
+    try:
+        return LinkDraft(*signing.loads(value, salt=f"{COOKIE}:{account.digest}", max_age=MAX_AGE_SECONDS))
+    except signing.BadSignature:
+        return None
 
 
 def store_draft(request: HttpRequest, response: HttpResponse, value: str) -> None:

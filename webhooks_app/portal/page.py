@@ -51,7 +51,7 @@ from .drafts import (
 )
 from .errors import describe_error
 from .headers import add_security_headers
-from .language import get_page_language, is_replaced, use_page_language, use_template_language
+from .language import get_page_language, use_page_language, use_template_language
 from .visit import get_account, get_visit
 
 logger = logging.getLogger("webhooks_app.portal")
@@ -353,7 +353,6 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
         "site_language": visit.site_language,
         # This is a function, so the check runs only if a template uses it.
         "is_delayed": is_delayed,
-        "has_own_security_page": _has_own_security_page,
         "worker_hint": _get_worker_hint if settings.DEBUG else "",
         "sender_hint": _SENDER_HINT if settings.DEBUG else "",
         **(_get_permission_flags(actor) if actor else {}),
@@ -366,9 +365,6 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
         "back_url": "" if is_framed else _get_back_url(request),
         "notice": notice,
         "notice_is_warning": is_warning,
-        # Projects that copied base.html from version 0.2.0 of this package use the next two names.
-        "done": notice,
-        "is_partly": is_warning,
         # The token with which `submit_once()` detects a duplicate submission.
         "once": create_token(),
         "menu": _MENU_ITEM_BY_URL_NAME.get(match.url_name or "", "webhooks") if match else "",
@@ -376,10 +372,6 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
     if visit.has_link:
         common["csrf_token"] = embedding.get_csrf_token(request)
     return common
-
-
-def _has_own_security_page() -> bool:
-    return any(is_replaced(f"webhooks_app/portal/{name}.html") for name in ("security", "signature_problems"))
 
 
 def _get_back_url(request: HttpRequest) -> str:
@@ -442,5 +434,4 @@ def _get_permission_flags(actor: Actor) -> dict[str, bool]:
         "may_replay": actor.may(WEBHOOKS_REPLAY),
         "may_read_responses": may_read_responses(actor),
         "may_rotate": actor.may(WEBHOOKS_SECRETS),
-        "may_renew": actor.may(WEBHOOKS_SECRETS),  # Templates from version 0.2.0 use this name.
     }

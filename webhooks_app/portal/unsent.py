@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.db.models import F
 from django.http import HttpRequest
-from django.utils.http import urlencode
 from django.utils.translation import gettext
 
 from .. import conf
@@ -25,9 +24,8 @@ from ..models import Event
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
 from ..pages.deliveries import get_event_title
-from ..pages.outcomes import build_event_period, choose_step, describe_reason
+from ..pages.outcomes import choose_step, describe_reason
 from .delivery_filters import DeliveryFilterForm
-from .language import is_replaced
 from .visit import may_use_api
 
 if TYPE_CHECKING:
@@ -39,7 +37,6 @@ MAX_ROWS_ABOVE_DELIVERIES: Final = 5
 # A search with `*` reads this many of the newest events. Any other that the indexes cannot answer reads
 # RECENT_EVENTS.
 MAX_SCANNED_EVENTS: Final = 1_000
-_LIST_TEMPLATES: Final = ("delivery_list", "delivery_table", "unsent")
 
 
 class _Result(NamedTuple):
@@ -80,14 +77,12 @@ def explain_search(
     if is_limited:
         outcomes = [outcome for outcome in outcomes if outcome.is_recoverable]
     mark_namesakes(outcome.endpoint for outcome in page.rows)
-    # A project's copies of these templates may expect the reasons in a table of their own.
-    is_one_list = not any(is_replaced(f"webhooks_app/portal/{name}.html") for name in _LIST_TEMPLATES)
-    max_rows = MAX_ROWS_ABOVE_DELIVERIES if rows and (is_broad or not is_one_list) else MAX_ROWS
+    max_rows = MAX_ROWS_ABOVE_DELIVERIES if rows and is_broad else MAX_ROWS
     unsent = [_build_row(outcome) for outcome in outcomes[:max_rows]]
     return {
         "rows": rows,
         "unsent": unsent,
-        "results": _merge_rows(rows, unsent) if is_one_list and (unsent or not is_broad) else [],
+        "results": _merge_rows(rows, unsent) if unsent or not is_broad else [],
         "has_more_unsent": (is_broad and not is_limited) or len(outcomes) > max_rows,
         "omits_excluded_events": is_limited,
     }
@@ -162,9 +157,6 @@ def _find_waiting(actor: Actor, form: DeliveryFilterForm) -> list[Event]:
 def _build_row(outcome: Outcome) -> dict[str, Any]:
     event = outcome.event
     step = choose_step(outcome)
-    # Both steps send the event. Copies of 0.8.0's template link to the recovery page or to `replay_query`.
-    if step == "recover" and outcome.reason is not Reason.DISABLED:
-        step = "replay"
     is_hidden = (
         outcome.reason in (Reason.FILTER, Reason.CHANNEL) and "filters" not in conf.current().PORTAL_OPTIONS
     )
@@ -179,5 +171,4 @@ def _build_row(outcome: Outcome) -> dict[str, Any]:
         "reason": describe_reason(outcome),
         "is_missed": outcome.is_missed,
         "step": step,
-        "replay_query": urlencode({**build_event_period(event), "type": event.type}),
     }

@@ -151,7 +151,7 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     if form.has_conflicts:  # The other change may be this very submission.
         reject_duplicate(request, actor)
     # The hidden input `seen` holds the endpoint's revision at the time that the form was loaded. It protects
-    # a form without fingerprints, from an earlier release or a project's template. A form with errors keeps
+    # a form without fingerprints, which a project's template can render. A form with errors keeps
     # that revision, so that the next submission still detects a concurrent edit.
     revision = request.POST.get("seen", get_revision(endpoint))
     if form.is_valid():

@@ -37,15 +37,10 @@ def portal_fix_links(
         causes = _link_to_causes(context, {"endpoint": endpoint.public_id}, gettext("Causes and fixes"))
     elif code in _CSRF_CAUSES:
         causes = _link_to_causes(context, {"cause": "csrf"}, gettext("Check CSRF protection"))
-    has_fields = context.get("may_manage") and not (is_signed and _has_links_on_security_page(context, code))
+    # The Security page links to the fields for these causes.
+    has_fields = context.get("may_manage") and not (is_signed and code in _CREDENTIAL_CAUSES)
     groups = (causes, _link_to_fields(context, code, endpoint, is_test=is_test) if has_fields else "")
     return format_html_join(" · ", "{}", ((group,) for group in groups if group))
-
-
-def _has_links_on_security_page(context: RequestContext, code: str) -> bool:
-    """Return whether the Security page links to the fields for a cause. A project's copy of it may not."""
-    has_own_page = context.get("has_own_security_page")
-    return code in _CREDENTIAL_CAUSES and not (has_own_page and has_own_page())
 
 
 def _link_to_causes(context: RequestContext, query: dict[str, str], text: str) -> str:

@@ -372,13 +372,3 @@ def due_time(due_at: datetime, now: datetime) -> SafeString:
     from ..pages.texts import describe_due_time
 
     return describe_due_time(due_at, now)
-
-
-# These are the filters' names in version 0.2.0 of this package. Projects' templates may still use them.
-register.filter("shown", printable)
-register.filter("called", display_name)
-register.filter("moment", time_element)
-register.filter("receives", event_summary)
-register.filter("when", short_time)
-register.filter("when_exactly", precise_time)
-register.filter("why", failure_message)

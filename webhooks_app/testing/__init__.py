@@ -99,8 +99,6 @@ class CapturedEvents(Sequence[CapturedEvent]):
                 self._event_ids_by_alias.setdefault(alias, []).append(ref.id)
                 self._positions[ref.id] = len(self._positions)
 
-    note = track  # The name in version 0.2.0.
-
     def finish(self) -> None:
         """Freeze the list and mark its events as dispatched, so that they are never sent."""
         self._frozen_events = self._load_events()

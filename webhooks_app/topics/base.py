@@ -58,9 +58,6 @@ class Record:
     partition: str = ""
     offset: str = ""
     fault: str = ""
-    # Release 0.2.0 of this app computed record IDs differently. If that release may already have stored the
-    # record, this field holds the old ID, so that the record is not stored twice after an upgrade.
-    previous_id: str = ""
     is_skipped: bool = False
 
 
@@ -168,12 +165,3 @@ class Source:
 
     def remove(self, place: Place, budget: Budget) -> None:
         """Remove what `open()` created on the broker, such as a consumer, after a subscription is deleted."""
-
-
-# The names from release 0.2.0, which `webhooks_app.sources.topics.base` still exports.
-MOST_RECORDS: Final = MAX_BATCH_RECORDS
-WAIT: Final = READ_WAIT_SECONDS
-USUAL_READ: Final = TARGET_BATCH_BYTES
-FIRST_READ: Final = 32
-MOST_TRIES: Final = MAX_DELIVERY_COUNT
-next_most = get_next_batch_size

@@ -39,9 +39,6 @@ class TopicEvent(NamedTuple):
     arguments: Mapping[str, Any]
     attributes: relay.Attributes
     time: datetime | None = None
-    # The `Record.previous_id` of a record that is not a CloudEvent. CloudEvents do not need it, because all
-    # releases derive the same event ID from them.
-    previous_id: str = ""
 
 
 def build_drafts(alias: str, events: Sequence[TopicEvent]) -> list[Draft]:
@@ -103,7 +100,7 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
         "event_id": topic_event_id(subscription.public_id, "", record.id),
         "environment": subscription.environment,
     }
-    return TopicEvent(arguments, data.attributes, previous_id=record.previous_id)
+    return TopicEvent(arguments, data.attributes)
 
 
 def _is_unlabeled_cloudevent(subscription: TopicSubscription, value: object) -> bool:

@@ -362,7 +362,6 @@ def _convert_message(message: Msg, metadata: _Metadata) -> Record:
     }
     return Record(
         id=build_record_id(f"{stream}/{sequence}", message.data, timestamp),
-        previous_id=sequence if deliveries > 1 else "",
         body=message.data,
         media_type=headers.get("content-type") or headers.get("ce-datacontenttype", ""),
         attributes={

@@ -228,7 +228,6 @@ class _Reader:
             # A message with neither an ID nor an offset gets a random ID, because its redelivery cannot be
             # distinguished from another message with the same body.
             id=build_record_id(message_id, body) if message_id else offset or str(uuid4()),
-            previous_id=message_id,
             offset=offset,
             body=body,
             media_type=message.properties.get("content_type", ""),

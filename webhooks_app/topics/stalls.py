@@ -18,7 +18,7 @@ def track_stall(alias: str, subscription: TopicSubscription) -> bool:
     now = int(db_now(alias).timestamp())
     rows = PipelineLock.objects.using(alias)
     row, _ = rows.get_or_create(name=_build_name(subscription), defaults={"value": now})
-    # The subscription may have been paused meanwhile, or read by an older release, which keeps the row.
+    # The subscription may have been paused or read since the row was written.
     last_active_at = max(subscription.updated_at, subscription.last_event_at or subscription.updated_at)
     if int(last_active_at.timestamp()) > row.value:
         rows.filter(name=row.name).update(value=now)

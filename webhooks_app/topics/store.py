@@ -12,15 +12,14 @@ from typing import Final
 
 from django.db import DatabaseError, DataError, IntegrityError, transaction
 
-from ..core.ids import parse_id, topic_event_id
-from ..core.json.strict_json import loads
+from ..core.ids import parse_id
 from ..core.text.untrusted import escape_unprintable
 from ..core.validation import InvalidValue
 from ..db.drivers import sqlstate
 from ..db.transactions import atomic_with_client_timeouts, db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
-from ..models import OutboxEntry, RefusedRecord, TopicSubscription
+from ..models import RefusedRecord, TopicSubscription
 from ..pipeline.statistics.totals import REJECTED_RECORDS, add_to_total
 from .base import STALLED, STORAGE_ERRORS, TARGET_TRANSACTION_BYTES, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
@@ -94,8 +93,6 @@ def _write_batch(
                 rejected[index] = (
                     f"could not be converted because of an internal error ({type(error).__name__})"
                 )
-    for index in _find_stored_before_upgrade(alias, subscription, events):
-        del events[index]
     with atomic_with_client_timeouts(alias):
         with open_cursor(alias) as tx:
             if timeouts_sql := tx.dialect.timeouts_sql(durable=True):
@@ -124,31 +121,6 @@ def _write_batch(
             row.error = ""
         row.save(using=alias, update_fields=_UPDATED_FIELDS)
     return sorted(rejected)
-
-
-def _find_stored_before_upgrade(
-    alias: str, subscription: TopicSubscription, events: Mapping[int, TopicEvent]
-) -> list[int]:
-    """Return the indexes of the records that release 0.2.0 of this app stored under another ID.
-
-    A record counts as stored only if the event with its old ID has the same data.
-    """
-    previous_event_ids = {
-        index: topic_event_id(subscription.public_id, "", event.previous_id)
-        for index, event in events.items()
-        if event.previous_id
-    }
-    if not previous_event_ids:
-        return []
-    entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(previous_event_ids.values()))
-    bodies = entries.values_list("event_id", "body")
-    stored_data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
-    return [
-        index
-        for index, previous_event_id in previous_event_ids.items()
-        if previous_event_id in stored_data
-        and stored_data[previous_event_id] == events[index].arguments["data"]
-    ]
 
 
 def _find_records_sent_by_project(alias: str, records: Sequence[Record]) -> Collection[int]:

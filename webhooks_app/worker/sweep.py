@@ -40,7 +40,7 @@ def run_sweep(alias: str) -> None:
     if repaired_ids:
         logger.warning(
             "The periodic sweep found overlooked deliveries at %d endpoints (primary keys include %s) and "
-            "scheduled them. This is expected only after a manual change to the tables or during an upgrade.",
+            "scheduled them. This is expected only after a manual change to the tables.",
             len(repaired_ids),
             repaired_ids[:MAX_LOGGED_REPAIRS],
         )

@@ -53,20 +53,15 @@ def test_first_and_last_failures_keep_their_responses(receiver: Receiver, settin
     assert reported == [True] * DETAILED_ATTEMPTS + [False] * 3 + [True]
 
 
-@pytest.mark.parametrize("keeps_latest", [True, False])
-def test_only_the_newest_intermediate_response_is_kept(receiver: Receiver, settings: Any, keeps_latest):
-    settings.WEBHOOKS = {
-        **settings.WEBHOOKS,
-        "UNPROVEN_RATE_LIMIT": None,
-        "KEEP_LATEST_RESPONSE": keeps_latest,
-    }
+def test_only_the_newest_intermediate_response_is_kept(receiver: Receiver, settings: Any):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "UNPROVEN_RATE_LIMIT": None}
     endpoint = EndpointFactory(policy_overrides={"waits": [5] * 9, "breaker": False})
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500, body=b"x" * LARGE))
     attempts(endpoint, 6)
     receiver.always(endpoint, AttemptResult(error="timeout"))
     attempts(endpoint, 1)
-    assert sizes(delivery)[DETAILED_ATTEMPTS:] == [0, 0, TRUNCATED_BODY_BYTES * keeps_latest, 0]
+    assert sizes(delivery)[DETAILED_ATTEMPTS:] == [0, 0, TRUNCATED_BODY_BYTES, 0]
 
 
 def test_a_replaced_response_is_charged_once_and_stays_if_the_quota_is_used_up(
@@ -89,17 +84,12 @@ def test_a_replaced_response_is_charged_once_and_stays_if_the_quota_is_used_up(
 
 @pytest.mark.slow
 @pytest.mark.pg
-@pytest.mark.parametrize(("keeps_latest", "max_bytes"), [(False, 700_000), (True, 2_300_000)])
-def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any, keeps_latest, max_bytes):
+def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any):
     """Twenty endpoints with long URLs each fail thirty times with the largest storable response.
 
     The size includes the replaced responses, because no vacuum runs during the test.
     """
-    settings.WEBHOOKS = {
-        **settings.WEBHOOKS,
-        "UNPROVEN_RATE_LIMIT": None,
-        "KEEP_LATEST_RESPONSE": keeps_latest,
-    }
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "UNPROVEN_RATE_LIMIT": None}
     long, overrides = "p" * 1_900, {"waits": [5] * 29, "breaker": False, "auto_disable": False}
     urls = [f"https://receiver-{index}.example/{long}" for index in range(20)]
     endpoints = [EndpointFactory(tenant_id="a", url=url, policy_overrides=overrides) for url in urls]
@@ -112,7 +102,7 @@ def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any, keeps_l
         Delivery.objects.filter(state="pending").update(due_at=timezone.now())
         attempt(*endpoints)
     assert Attempt.objects.count() == 20 * 30
-    assert size_of_attempts() - before < max_bytes
+    assert size_of_attempts() - before < 2_300_000
 
 
 def fail_with_long_body(_: Request) -> AttemptResult:

@@ -10,23 +10,19 @@ from ... import conf
 from ...core.chat.limits import find_limited_service
 from ...core.chat.responses import find_chat_target
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
-from ...core.retries.overrides import get_clamping_warnings
 from ...core.retries.rate import clamp_rate
 from ...core.secrets.encryption import EncryptionError
 from ...core.signing import Key
 from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
 from ...core.text.texts import translatable
-from ...core.validation import InvalidValue
 from ...db.tenancy import find_tenant_rate, get_tenancy_backend
 from ...destinations.encryption import decrypt_credential
 from ...destinations.kinds import get_broker
-from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types, is_retired, list_active_types, match_event_types
 from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
 from ...pipeline.scheduling.limits import get_shared_limits
 from .chat import get_chat_warnings, has_default_rate
-from .fields import clean_policy, clean_policy_overrides
 from .filter_advice import RELEVANT_FIELDS, get_filter_warnings
 from .formats import SNAPSHOT
 from .owner import has_duplicate_url
@@ -53,7 +49,6 @@ def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[s
         *get_id_warnings("identity", endpoint.identity_ids),
         *get_tenant_warnings(alias, endpoint.tenant_id),
         *get_secret_warnings(key),
-        *get_policy_warnings(endpoint),
         *get_rate_warnings(alias, endpoint),
         *get_chat_warnings(_read_url(endpoint), endpoint.format),
         *get_authentication_warnings(endpoint),
@@ -70,8 +65,6 @@ def collect_update_warnings(endpoint: Endpoint, changed: Collection[str]) -> lis
         warnings += get_filter_warnings(endpoint)
     if "identity_ids" in changed:
         warnings += get_id_warnings("identity", endpoint.identity_ids)
-    if "policy" in changed or "policy_overrides" in changed:
-        warnings += get_policy_warnings(endpoint)
     if "rate_limit" in changed:
         warnings += get_rate_warnings(conf.current().DATABASE, endpoint)
     if "url" in changed or "format" in changed:
@@ -101,7 +94,7 @@ def get_override_warnings(previous: Endpoint, endpoint: Endpoint) -> Iterator[st
             "selects the service's limit for a new endpoint, but removes the limit in an update."
         )
     has_lost_pin = previous.api_version and not endpoint.api_version
-    if has_lost_pin and endpoint.payload_mode == SNAPSHOT and conf.current().PIN_SNAPSHOT_ENDPOINTS:
+    if has_lost_pin and endpoint.payload_mode == SNAPSHOT:
         yield (
             "The endpoint is no longer pinned, so a new payload version can change its fields. A null "
             "api_version pins a new snapshot endpoint, but removes the pin in an update."
@@ -121,15 +114,6 @@ def get_authentication_warnings(endpoint: Endpoint) -> list[str]:
     if (endpoint.authentication or {}).get("oauth") and get_broker(endpoint.url) is not None:
         return [translatable("OAuth applies only to HTTP endpoints, so this endpoint does not use it.")]
     return []
-
-
-def get_policy_warnings(endpoint: Endpoint) -> list[str]:
-    """Return warnings about policy overrides that are outside the allowed range and so are clamped."""
-    try:
-        clean_policy_overrides(endpoint.policy_overrides, clean_policy(endpoint.policy))
-    except InvalidValue:  # The settings have changed since the overrides were stored.
-        return []
-    return get_clamping_warnings(endpoint.policy_overrides, get_endpoint_policy(endpoint))
 
 
 def get_rate_warnings(alias: str, endpoint: Endpoint) -> list[str]:

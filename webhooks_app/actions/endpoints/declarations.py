@@ -214,7 +214,7 @@ def clean_fields(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> 
         )
         overrides = cleaned.get("policy_overrides", endpoint.policy_overrides)
         cleaned["policy_overrides"] = policy and errors.check(
-            fields.clean_policy_overrides, overrides, policy
+            fields.clean_policy_overrides, overrides, policy, endpoint.policy_overrides
         )
     if cleaned.keys() & {"ordering", "max_in_flight"}:
         max_in_flight = cleaned.get("max_in_flight", endpoint.max_in_flight) or 0

@@ -58,11 +58,11 @@ def clean_policy(value: object) -> str:
     return check_choice("policy", value, tuple(conf.policies()))
 
 
-def clean_policy_overrides(value: Any, policy: str) -> dict[str, Any]:
-    """Validate the overrides of the policy with this name."""
+def clean_policy_overrides(value: Any, policy: str, stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Validate the overrides of the policy with this name. `stored` holds the endpoint's current ones."""
     overrides = {} if value is None else value
     try:
-        apply_overrides(conf.policies()[policy], overrides, conf.current().POLICY_BOUNDS)
+        apply_overrides(conf.policies()[policy], overrides, conf.current().POLICY_BOUNDS, stored=stored)
     except InvalidValue as error:
         path = f"policy_overrides/{error.path}" if error.path else "policy_overrides"
         raise InvalidValue(path, error.message) from None

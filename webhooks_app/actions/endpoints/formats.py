@@ -68,9 +68,6 @@ def check_api_version(columns: Mapping[str, Any], endpoint: Endpoint) -> None:
     """
     value = columns.get("api_version")
     version = conf.current().API_VERSION
-    is_snapshot = columns.get("payload_mode", endpoint.payload_mode) == SNAPSHOT
-    if value is not None and is_snapshot and not conf.current().PIN_SNAPSHOT_ENDPOINTS:
-        raise InvalidValue("api_version", "must be null, because snapshot endpoints cannot be pinned here")
     if value not in (None, LATEST, version, endpoint.api_version):
         raise InvalidValue("api_version", f'must be "{LATEST}", "{version}" or null')
 
@@ -82,10 +79,9 @@ def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, A
     changes to the `snapshot` payload mode. Otherwise, a pinned endpoint keeps its versions unless `columns`
     clears `api_version`. The pins of single types end only when `columns` sets `api_version`.
     """
-    settings = conf.current()
     pinned = endpoint.pinned_versions
     becomes_snapshot = columns.get("payload_mode") == SNAPSHOT and endpoint.api_version is None
-    if columns.get("api_version") or (becomes_snapshot and settings.PIN_SNAPSHOT_ENDPOINTS):
+    if columns.get("api_version") or becomes_snapshot:
         versions = get_current_versions()
         if pinned and not columns.get("api_version"):
             versions = pinned.complete(versions)
@@ -104,7 +100,7 @@ def get_current_versions() -> PinnedVersions:
 def _has_unversioned_schema_url(endpoint: Endpoint) -> bool:
     """Return whether the endpoint's CloudEvents have a `dataschema` URL without a version.
 
-    Release 0.2.0 of this package sent such URLs, and the receiver may depend on them.
+    An endpoint keeps such URLs if it has stored them, because its receiver may depend on them.
     """
     if not endpoint.formats or not endpoint.format.startswith("cloudevents"):
         return False

@@ -55,9 +55,6 @@ def pin_endpoint(
     """Pin an endpoint to a version of a type, which can be older or newer than the one that it receives."""
     definition = check_request(actor, event_type, version)
     with audit.locked_endpoint(actor, endpoint) as (current, _):
-        if not _can_be_pinned(current):
-            message = "a snapshot endpoint cannot be pinned while PIN_SNAPSHOT_ENDPOINTS is off"
-            raise InvalidRequest([("", message)])
         has_pin = _has_pin(current, event_type, version, only=only)
         is_unchanged = has_pin and not _has_bulk_pin(current, event_type)
         if not (dry_run or is_unchanged):
@@ -159,10 +156,6 @@ def _has_pin(endpoint: Endpoint, event_type: str, version: int, *, only: bool) -
     return _get_pinned_version(endpoint, event_type) == version and (only or endpoint.api_version is not None)
 
 
-def _can_be_pinned(endpoint: Endpoint) -> bool:
-    return endpoint.payload_mode != SNAPSHOT or conf.current().PIN_SNAPSHOT_ENDPOINTS
-
-
 def _has_bulk_pin(endpoint: Endpoint, event_type: str) -> bool:
     return bool(endpoint.formats and is_pinned_in_bulk(endpoint.formats[0], event_type))
 
@@ -171,7 +164,7 @@ def _needs_bulk_pin(endpoint: Endpoint, event_type: str, version: int, *, only: 
     """Return whether to pin a subscriber. It never gets a newer version, or loses a pin of its own."""
     pinned_version = _get_pinned_version(endpoint, event_type)
     if pinned_version is None:
-        return _can_be_pinned(endpoint)
+        return True
     if pinned_version == version:
         return not _has_pin(endpoint, event_type, version, only=only)
     return _has_bulk_pin(endpoint, event_type) and pinned_version > version

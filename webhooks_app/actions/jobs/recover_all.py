@@ -160,7 +160,6 @@ def start_recovery(actor: Actor, *, since: datetime, enable: bool, total: int, e
         emitted: Select the events that were emitted since that time, whenever they occurred.
     """
     require_all_customers(actor)
-    # A worker of version 0.6.0 would skip backdated events. Without `since`, it fails the job instead.
     selection = {"emitted_since" if emitted else "since": since.isoformat(), "enable": enable}
     return jobs.create_job(
         actor,
@@ -231,7 +230,7 @@ def _list_downtimes(
     endpoint: Endpoint, since: datetime, now: datetime
 ) -> list[tuple[datetime, datetime, bool]]:
     """Return the start and the end of each period of downtime, and whether its reason was `failing`."""
-    # The audit entry that ended a period has its reason, also for periods that an earlier release stored.
+    # The audit entry that ended a period has its reason.
     ending = AuditEntry.objects.filter(
         target_type="webhook",
         target_id=endpoint.public_id,
@@ -272,8 +271,7 @@ class _Position:
 class _RecoveryBatch(JobBatch):
     """The events of `endpoint`, or else the endpoints to enable. `cursor` counts the batches.
 
-    `upcoming` has the IDs of the next affected endpoints. It is stored outside the position, because a worker
-    of version 0.9.0 would reject a position with another field.
+    `upcoming` has the IDs of the next affected endpoints. It is stored beside the position.
     """
 
     position: _Position

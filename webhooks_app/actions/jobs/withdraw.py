@@ -84,8 +84,6 @@ class Selection:
 
     def to_params(self) -> dict[str, Any]:
         """Serialize the selection for a job or an audit entry."""
-        # A worker of version 0.6.0 fails a job without `since`, instead of withdrawing other events. It
-        # ignores `as_of`, but later events are beyond the keys that it scans.
         return {
             "types": list(self.types),
             "emitted_since" if self.emitted else "since": self.since.isoformat(),

@@ -34,16 +34,8 @@ MAX_CRITERION_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject":
 MAX_ERROR_LENGTH: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
 _FIX: Final = "make these DATABASES aliases reachable, then erase again"
+# A stored job that selects a channel can have this prefix in its `before` parameter.
 _CHANNEL_PREFIX: Final = "channel:"
-
-
-def format_cutoff(before: datetime, criteria: Mapping[str, str]) -> str:
-    """Return an erasure's `before` parameter, with a prefix if the erasure selects a channel.
-
-    A worker that runs release 0.2.0 or earlier would ignore the channel and erase other events too. Such a
-    worker cannot parse a timestamp with the prefix, so it fails the job before it erases anything.
-    """
-    return (_CHANNEL_PREFIX if "channel" in criteria else "") + before.isoformat()
 
 
 @dataclass(slots=True)
@@ -92,7 +84,7 @@ class ErasureProgress:
         """Serialize the progress as job parameters."""
         return {
             **self.criteria,
-            "before": format_cutoff(self.before, self.criteria),
+            "before": self.before.isoformat(),
             "outboxes": self.outboxes,
             "unreachable": self.unreachable,
             "last": self.last_event_pk,

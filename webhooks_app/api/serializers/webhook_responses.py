@@ -165,7 +165,7 @@ class Webhook(serializers.Serializer):
         return read_object(endpoint.metadata)
 
     def get_receipts(self, endpoint: Endpoint) -> bool:
-        """Return whether receipts are required. The column is null in rows from earlier releases."""
+        """Return whether receipts are required. A null column means that they are not."""
         return bool(endpoint.receipts)
 
 

@@ -14,7 +14,7 @@ DEFAULT_RATES: Final = {
     ChatService.TEAMS_CONNECTOR: Rate(0.02, 3),  # 4 in a second, 150 in two hours, and 1,800 in a day.
     ChatService.TEAMS_WORKFLOW: Rate(0.06, 4),  # 25 in 300 seconds.
 }
-# The defaults that endpoints of version 0.3.0 have stored, by format.
+# Other rates that a stored endpoint can have as its default, by format.
 _EARLIER_DEFAULT_RATES: Final = {"discord": Rate(0.5, 4), "teams": Rate(2, 4)}
 
 # Discord allows 50 requests per second from one IP address, across all of its host names.

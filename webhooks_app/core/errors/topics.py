@@ -40,7 +40,7 @@ _FIXES: Final = {
     ),
 }
 
-# The endings of the reasons for rejected records that have their own advice. Earlier releases stored them.
+# The endings of the reasons for rejected records that have their own advice. Stored records contain them.
 NO_EVENT_TYPE: Final = "is missing: the record is not a CloudEvent, and the subscription has no event_type"
 NO_TENANT: Final = "is missing; it is required to identify the tenant"
 DELETED_UNREAD: Final = "were deleted before they were read"

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 # The stored event attribute that lists the type's personal fields at the time of `emit()`. Because of the
-# underscore, no release sends it as a CloudEvents attribute.
+# underscore, it is never sent as a CloudEvents attribute.
 PERSONAL_FIELDS: Final = "personal_fields"
 
 

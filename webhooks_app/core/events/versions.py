@@ -68,13 +68,13 @@ class PinnedVersions:
         return PinnedVersions(current.api, frozenset(pair for pair in versions.items() if pair[1] > 1))
 
 
-def read_pinned_versions(entry: Mapping[str, Any], *, pins_snapshots: bool) -> PinnedVersions | None:
+def read_pinned_versions(entry: Mapping[str, Any]) -> PinnedVersions | None:
     """Return the versions in an entry of an endpoint's format history, or None if it is not pinned.
 
-    Malformed values are ignored. `pins_snapshots` is the PIN_SNAPSHOT_ENDPOINTS setting.
+    Malformed values are ignored.
     """
     api_version = entry.get("api_version")
-    if not isinstance(api_version, str) or (entry.get("payload_mode") == "snapshot" and not pins_snapshots):
+    if not isinstance(api_version, str):
         return None
     schemas = entry.get("schema_versions")
     pairs = schemas.items() if isinstance(schemas, dict) else ()
@@ -109,7 +109,7 @@ def pin_history(
     """
 
     def pin(entry: Mapping[str, Any]) -> dict[str, Any]:
-        pinned = read_pinned_versions(entry, pins_snapshots=True) or replace(default, types=frozenset())
+        pinned = read_pinned_versions(entry) or replace(default, types=frozenset())
         complete = pinned.complete(default)
         versions = {**dict(complete.schemas), event_type: version}
         schemas = {name: number for name, number in versions.items() if number > 1}

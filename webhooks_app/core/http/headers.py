@@ -46,7 +46,7 @@ TRACEPARENT: Final = "traceparent"
 # A custom header must not contradict the transport, the body's format, the signature or the trace. These
 # names are rejected even if the endpoint already has such a header.
 _ALWAYS_RESERVED: Final = TRANSPORT_HEADERS | {"user-agent"}
-# These names are rejected for new headers. Version 0.1.0 of this package accepted the tracing headers.
+# These names are rejected for new headers. A stored endpoint can have the tracing headers.
 _RESERVED: Final = _ALWAYS_RESERVED | {TRACEPARENT, "tracestate", "baggage"}
 _RESERVED_PREFIXES: Final = ("ce-", "content-", "proxy-", "webhook-")
 _FRAMING_HEADERS: Final = frozenset({"content-length", "transfer-encoding"})
@@ -98,8 +98,8 @@ def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple
     reserved or duplicated, even if `_` is read as `-`. A value has 1 to 4096 visible ASCII characters and can
     contain inner spaces. An invalid header raises `InvalidValue` with a path such as `headers/2/name`.
 
-    `stored` holds the header names that the endpoint already has. Those names are checked against the rules
-    of version 0.1.0 of this package, which reserved fewer names. For example, an endpoint can keep an
+    `stored` holds the header names that the endpoint already has. Those names are checked against fewer
+    reserved names, because the receiver may depend on them. For example, an endpoint can keep an
     existing `traceparent` header, but cannot add one.
     """
     if not isinstance(headers, Sequence) or isinstance(headers, str | bytes):
@@ -119,10 +119,10 @@ def select_sendable_headers(
     `taken` holds the lowercase names of the headers that the request already has. Custom headers with those
     names are omitted.
 
-    Names that were reserved after version 0.1.0 of this package are still sent. The exceptions are spellings
+    A stored name is sent even if it is reserved for new headers. The exceptions are spellings
     such as `Transfer_Encoding`, which could make a proxy and a server disagree about where the request ends.
 
-    Raises `InvalidValue` for a header that no release accepted, which means that the row was edited manually.
+    Raises `InvalidValue` for a header that is never accepted, which means that the row was edited manually.
     """
     for index, (name, value) in enumerate(headers):
         check_header(name, value, path=f"headers/{index}", is_stored=True)

@@ -87,7 +87,7 @@ def get_scope_key(scope: str, scope_id: str | None) -> str:
 
 
 def infer_row_key(stored_key: str | None, event_type: str, model_event_types: Collection[str]) -> str | None:
-    """Return the row key to compare. Releases before 0.5.0 stored none.
+    """Return the row key to compare. `stored_key` is None if the key was not recorded.
 
     Such an event counts as one from `emit()`, unless a connected model has its type. Its row is then unknown.
     """

@@ -30,13 +30,10 @@ def list_named_owners(subject: str) -> list[tuple[str, str]]:
 
 
 def ordering_owner(
-    owner_kind: str | None, owner_id: str | None, subject: str | None, environment: str, *, by_subject: bool
+    owner_kind: str | None, owner_id: str | None, subject: str | None, environment: str
 ) -> tuple[str | None, str | None]:
-    """Return the (kind, ID) pair by which an event is ordered: its owner, or otherwise its subject.
-
-    `by_subject` is the SUBJECTS_AS_OWNERS setting. Without it, an event that has no owner is unordered.
-    """
-    if owner_id is None and subject is not None and by_subject:
+    """Return the (kind, ID) pair by which an event is ordered: its owner, or otherwise its subject."""
+    if owner_id is None and subject is not None:
         return subject_owner(subject, environment)
     return owner_kind, owner_id
 

@@ -64,9 +64,6 @@ class Bounds:
 
 
 DEFAULT_BOUNDS = Bounds()
-# Version 0.1.0 of this package had these wider default bounds. A value that only these bounds allow is
-# clamped instead of rejected, so that existing callers keep working.
-_VERSION_0_1_BOUNDS: Mapping[str, Any] = {"min_wait": 1.0, "min_probe_wait": 1.0, "max_reply_bytes": 65_536}
 # The allowed range of each bound. The ranges are chosen so that no combination of bounds rejects all
 # overrides.
 BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
@@ -256,59 +253,38 @@ _NESTED_FIELDS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[st
 
 
 def apply_overrides(
-    policy: Policy, overrides: Mapping[str, object], bounds: Bounds = DEFAULT_BOUNDS
+    policy: Policy,
+    overrides: Mapping[str, object],
+    bounds: Bounds = DEFAULT_BOUNDS,
+    *,
+    stored: Mapping[str, object] | None = None,
 ) -> Policy:
     """Validate an endpoint's overrides and return the resulting policy.
 
     ``overrides`` is a parsed JSON object with any policy fields except the name and the defaults for new
     endpoints. ``auto_disable`` and ``breaker`` can be ``false``, which turns the feature off, or an object
-    whose fields replace those in the policy. Some values are clamped, which ``get_clamping_warnings``
-    reports.
+    whose fields replace those in the policy.
+
+    ``stored`` holds the overrides that the endpoint already has. An unchanged one stays valid outside the
+    bounds, and is clamped.
 
     This function is too slow to call for each delivery, so cache its result.
 
     Raises ``InvalidValue`` naming the field and the bound.
     """
-    return _validate_and_apply(policy, check_mapping("", overrides), bounds, OVERRIDES)
-
-
-def get_clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]:
-    """Describe each valid value in ``requested`` that was clamped when ``policy`` was built from it."""
-    breaker = requested.get("breaker") or {}
-    warnings = []
-    for values, result, name, bound in (
-        (requested, policy, "waits", "min_wait"),
-        (requested, policy, "max_wait", "min_wait"),
-        (requested, policy, "reply_bytes", "max_reply_bytes"),
-        (breaker, policy.breaker, "open_seconds", "min_probe_wait"),
-        (breaker, policy.breaker, "probe_seconds", "min_probe_wait"),
-    ):
-        if name in values:
-            original, used = _format_value(values[name]), _format_value(getattr(result, name))
-            if original != used:
-                warnings.append(f"The bound {bound} changes {name} from {original} to {used}.")
-    return warnings
-
-
-def _format_value(value: Any) -> str:
-    return f"[{', '.join(map(_format_value, value))}]" if isinstance(value, list | tuple) else f"{value:.12g}"
-
-
-def _validate_and_apply(
-    policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
-) -> Policy:
-    """Apply the overrides. Clamp values that only the bounds of version 0.1.0 allow, and reject the rest."""
-    wider_bounds = {name: value for name, value in _VERSION_0_1_BOUNDS.items() if bounds.is_default(name)}
-    try:
-        return _apply_strictly(policy, overrides, _adjust_bounds(bounds, policy), checks)
-    except InvalidValue as strict_error:
+    bounds = _adjust_bounds(bounds, policy)
+    values = dict(check_mapping("", overrides))
+    unchanged = {
+        key: _mutable_copy(value)
+        for key, value in (stored or {}).items()
+        if key in values and _mutable_copy(values[key]) == value
+    }
+    while True:
         try:
-            _apply_strictly(policy, overrides, replace(bounds, **wider_bounds), checks)
+            return _apply_strictly(policy, values | unchanged, bounds, OVERRIDES)
         except InvalidValue as error:
-            # The wider bounds of version 0.1.0 also reject the overrides. If both errors concern the same
-            # field, report the current, narrower range, so that the user picks a value that is not clamped.
-            raise (strict_error if strict_error.path == error.path else error) from None
-    return _apply_clamped(policy, overrides, bounds, checks)
+            if error.nearest is None or not _clamp_or_remove(unchanged, error):
+                raise
 
 
 def _apply_strictly(
@@ -361,17 +337,11 @@ def apply_stored_overrides(policy: Policy, overrides: object, bounds: Bounds = D
 
     The bounds may have changed since. A value outside them is clamped. Any other invalid field is ignored.
     """
-    return _apply_clamped(policy, overrides if isinstance(overrides, Mapping) else {}, bounds, OVERRIDES)
-
-
-def _apply_clamped(
-    policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
-) -> Policy:
     bounds = _adjust_bounds(bounds, policy)
-    values = _mutable_copy(overrides)
+    values = _mutable_copy(overrides) if isinstance(overrides, Mapping) else {}
     while True:
         try:
-            return _apply_strictly(policy, values, bounds, checks)
+            return _apply_strictly(policy, values, bounds, OVERRIDES)
         except InvalidValue as error:
             if not _clamp_or_remove(values, error):
                 return policy
@@ -430,4 +400,5 @@ def build_custom_policy(
         raise InvalidValue("", "the name is already used by a preset; choose a different name")
     values = dict(check_mapping("", definition))
     base = presets[check_choice("base", values.pop("base", None), tuple(presets))]
-    return replace(_validate_and_apply(base, values, bounds, OVERRIDES | DEFAULTS), name=name)
+    policy = _apply_strictly(base, values, _adjust_bounds(bounds, base), OVERRIDES | DEFAULTS)
+    return replace(policy, name=name)

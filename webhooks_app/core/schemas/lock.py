@@ -1,7 +1,7 @@
 """Compare the event types with those in a lock file.
 
 A lock file maps each type's name to its `version`, and to its `schema`, `personal` fields, `permission`,
-currently `redacted` fields and `retired` flag if it has any. Files of earlier releases lack some of these.
+currently `redacted` fields and `retired` flag if it has any. A committed file can lack some of these.
 """
 
 from collections.abc import Iterator, Mapping

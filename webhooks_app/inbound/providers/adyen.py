@@ -1,7 +1,6 @@
 """Adyen payment webhooks. Each item has an HMAC-SHA256 of eight fields, and the secret is hexadecimal."""
 
 import json
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -15,7 +14,6 @@ from .base import (
     constant_time_equal,
     hmac_base64,
     make_event,
-    parse_leniently,
 )
 
 SIGNED_FIELDS = (
@@ -83,17 +81,9 @@ def _parse_item(body: bytes) -> ProviderEvent:
     return replace(event, id=f"{event.id}.{event_type}")
 
 
-def _matches_stored(
-    request: InboundRequest, event: ProviderEvent, body: bytes, headers: Mapping[str, str]
-) -> bool:
-    item = parse_leniently(body)
-    return isinstance(item, dict) and compute_fingerprint(_get_signed_fields(item)) == event.fingerprint
-
-
 ADYEN = Provider(
     verify=_verify_request,
     events=_parse_events,
     check_secret=_decode_secret,
-    matches_stored=_matches_stored,
     respond=lambda request: "[accepted]",
 )

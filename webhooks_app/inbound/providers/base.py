@@ -110,9 +110,6 @@ class ProviderEvent:
     fingerprint: str = ""
     # Describes what is wrong with the event, such as a missing ID. It is stored in `InboundEvent.error`.
     problem: str = ""
-    # Set if release 0.2.0 of this app would have stored this event with an empty type, so that handlers for
-    # the empty type still receive it. `inbound.legacy` defines the possible values.
-    legacy_marker: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -141,11 +138,6 @@ class Provider:
     signs_url: bool = False
     # Whether the signature covers the query string, which is then passed to handlers.
     signs_query: bool = False
-    # Returns whether an event is a retry of a stored event with the same ID, given the stored body and
-    # headers. It is called only if the stored event has no fingerprint.
-    matches_stored: Callable[[InboundRequest, ProviderEvent, bytes, Mapping[str, str]], bool] = lambda *_: (
-        True
-    )
     # Returns the response body. A non-empty body is sent with the Content-Type `response_type`.
     respond: Callable[[InboundRequest], str] = lambda request: ""
     response_type: str = "text/plain"

@@ -2,7 +2,6 @@
 
 import base64
 
-from ..legacy import UNTYPED
 from .base import (
     MEBIBYTE,
     InboundRequest,
@@ -30,7 +29,7 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
     event_type = get_string(data, "RecordType")
     if not event_type and (get_string(data, "FromFull") or get_string(data, "MessageStream") == "inbound"):
-        return [ProviderEvent("", "Inbound", request.body, legacy_marker=UNTYPED)]
+        return [ProviderEvent("", "Inbound", request.body)]
     if event_type == "Bounce" and get_string(data, "Type"):
         event_type = f"Bounce.{data['Type']}"
     return [

@@ -63,8 +63,8 @@ def _parse_item(item: bytes) -> ProviderEvent:
     event = make_event(get_string(data, "sg_event_id"), get_string(data, "event"), item)
     if event.id:
         return event
-    # As in release 0.2.0 of this app, the ID is the digest of the re-serialized item. Serializing can round
-    # numbers, so a fingerprint of the original bytes distinguishes items that get the same digest.
+    # The stored ID is the digest of the re-serialized item. Serializing can round numbers, so a fingerprint
+    # of the original bytes distinguishes items that get the same digest.
     return replace(
         event, id=compute_digest_id(json.dumps(data).encode()), fingerprint=compute_fingerprint(item.hex())
     )

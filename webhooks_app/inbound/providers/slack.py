@@ -1,7 +1,6 @@
 """Slack signs the version, timestamp and body with HMAC-SHA256, and verifies new URLs with a challenge."""
 
 from ..forms import URLENCODED, has_form_body, parse_fields
-from ..legacy import UNTYPED
 from .base import (
     InboundRequest,
     Provider,
@@ -45,7 +44,7 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     fallback_type = get_string(data, "command") or outer_type
     if fallback_type and fallback_type != "event_callback" and not event_type:
         # Commands, interactions and rate limit notices have no event ID, so their content identifies them.
-        return [ProviderEvent(event_id, fallback_type, request.body, legacy_marker=UNTYPED)]
+        return [ProviderEvent(event_id, fallback_type, request.body)]
     return [make_event(event_id, event_type, request.body)]
 
 

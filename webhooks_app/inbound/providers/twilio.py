@@ -4,14 +4,11 @@ The event type is the status of the message or call, such as `delivered`, `undel
 For other Twilio products, the type comes from another field, as listed in TYPE_PREFIXES.
 """
 
-from collections.abc import Mapping
-from dataclasses import replace
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
 from ...core.json.slices import array_items
 from ...core.providers import RequestRejected
-from ..legacy import BATCH, UNTYPED
 from .base import (
     InboundRequest,
     Provider,
@@ -83,31 +80,13 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     if isinstance(data, list) and any(get_string(item, "type") for item in data):
         # Event Streams sends an array of CloudEvents.
         return [
-            replace(
-                make_event(get_string(item, "id"), get_string(item, "type"), b"[%b]" % body),
-                legacy_marker=BATCH,
-            )
+            make_event(get_string(item, "id"), get_string(item, "type"), body)
             for item, body in zip(data, array_items(request.body), strict=True)
         ]
     types = (prefix + value for name, prefix in TYPE_PREFIXES.items() if (value := get_string(data, name)))
     idempotency_token = request.headers.get(IDEMPOTENCY_HEADER, "")
     fingerprint = "" if idempotency_token else compute_fingerprint(query)
-    legacy_marker = UNTYPED if is_json or not any(get_string(data, name) for name in STATUS_FIELDS) else ""
-    return [
-        ProviderEvent(
-            idempotency_token, next(types, ""), request.body, fingerprint, legacy_marker=legacy_marker
-        )
-    ]
-
-
-def _matches_stored(
-    request: InboundRequest, event: ProviderEvent, body: bytes, headers: Mapping[str, str]
-) -> bool:
-    """Return whether a request is a retry of an event that release 0.2.0 of this app stored.
-
-    That release did not store the query string, so the signatures, which cover it, are compared instead.
-    """
-    return headers.get(SIGNATURE_HEADER) == request.headers[SIGNATURE_HEADER]
+    return [ProviderEvent(idempotency_token, next(types, ""), request.body, fingerprint)]
 
 
 def _build_response(request: InboundRequest) -> str:
@@ -126,7 +105,6 @@ TWILIO = Provider(
     id_headers=(IDEMPOTENCY_HEADER,),
     signs_url=True,
     signs_query=True,
-    matches_stored=_matches_stored,
     respond=_build_response,
     response_type="text/xml",
 )

@@ -47,7 +47,7 @@ MAX_LISTED_ENDPOINTS: Final = 1_000
 COMMIT_GRACE_PERIOD: Final = timedelta(minutes=1)
 
 # Like failed deliveries, rejected records are counted in `Alert.lost` until they are reported. Each
-# subscription has its own alert, whose cause ends with its ID. Version 0.4.0 stored one alert for all.
+# subscription has its own alert, whose cause ends with its ID. A stored cause without an ID stands for all.
 _REJECTIONS_CAUSE: Final = "check_rejections rejected records"
 # Alerts by (tenant ID, partner ID, cause). The cause is a kind of failure, or a doctor check and its subject.
 DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]

@@ -51,7 +51,6 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("broadcasts", flow.check_broadcasts),
     ("inbound webhooks", flow.check_inbound),
     (inbound_handlers.SUBJECT, inbound_handlers.check_handlers),
-    (inbound_handlers.SUBJECT, inbound_handlers.check_ignored_events),
     ("topics", flow.check_topics),
     ("topics", flow.check_rejected_records),
     (pruning.SUBJECT, pruning.check_pruning),

@@ -4,19 +4,16 @@ These checks only warn. A failure would also fail the deployment that fixes the 
 """
 
 from collections.abc import Iterator
-from datetime import timedelta
 from typing import Final
 
 from django.db.models import Count, Min, Q, QuerySet
 
-from ...actions.isolate import is_isolated_copy
 from ...conf import current
-from ...core.inbound_marks import HANDLER_MARK, PROVIDER_CLASS_ERROR, QUERY_KEY
+from ...core.inbound_marks import PROVIDER_CLASS_ERROR
 from ...core.text.untrusted import escape_unprintable
-from ...db.transactions import db_now
 from ...models import InboundEvent
 from ...models.inbound import HANDLER_MISSING, WORKER_LOST
-from .finding import Finding, Level, warning
+from .finding import Finding, Level
 
 SUBJECT: Final = "inbound handlers"
 # An event keeps failing once this many attempts have failed, which takes about 13 minutes.
@@ -83,20 +80,3 @@ def check_handlers() -> Iterator[Finding]:
         since=max(group["since"] for group in groups),
         cases=[f"{group['provider']} {group['error']}" for group in groups],
     )
-
-
-def check_ignored_events() -> Iterator[Finding]:
-    """Warn about the last day's events that were ignored despite their mark, as older workers do."""
-    settings = current()
-    if not settings.INBOUND_SECRETS or is_isolated_copy():
-        return
-    ignored = InboundEvent.objects.using(settings.DATABASE).filter(
-        state=InboundEvent.State.IGNORED,
-        received_at__gt=db_now(settings.DATABASE) - timedelta(days=1),
-        **{f"headers__{QUERY_KEY}__startswith": HANDLER_MARK},
-    )
-    count, first_id = ignored.aggregate(Count("pk"), Min("pk")).values()
-    if count:
-        message = f"workers of an earlier release lacked the handler of {count:,}, such as event {first_id}"
-        fix = "Upgrade all workers, then run 'manage.py webhooks_retry_inbound --state ignored --since 1d'."
-        yield warning(SUBJECT, message, fix)

@@ -11,7 +11,7 @@ from ...core.states import PENDING
 from ...db import transactions
 from ...db.pruning_state import PruningState, load_state
 from ...db.tenancy import MIN_RETENTION, load_retention
-from ...models import AuditEntry, Delivery, Event
+from ...models import Delivery, Event
 from ...pipeline.publisher import sends_inline
 from .finding import Finding, failed, ok, warning
 
@@ -96,7 +96,7 @@ def _check_data(alias: str, state: PruningState, now: datetime) -> Iterator[Find
     expected_interval = timedelta(hours=current().PRUNE_EXPECTED_HOURS or 0)
     since = max(expires_at, state.progress_at or expires_at) + expected_interval
     overdue = f"events passed their retention period {_format_duration(now - expires_at)} ago"
-    if not state.has_run and not _has_audited_run(alias):
+    if not state.has_run:
         if now - since >= MAX_DELAY:
             yield failed(SUBJECT, f"it has never run, and {overdue}", _SCHEDULE_FIX, since=since)
         else:
@@ -127,12 +127,6 @@ def _find_earliest_expiry(alias: str, now: datetime) -> datetime | None:
         max(recorded_at, occurred_at + timedelta(days=retention.days(tenant_id)))
         for tenant_id, occurred_at, recorded_at in events
     )
-
-
-def _has_audited_run(alias: str) -> bool:
-    """Return whether a recent audit entry records a run. Version 0.1.0 leaves no other trace."""
-    actions = AuditEntry.objects.using(alias).order_by("-pk").values_list("action", flat=True)
-    return "retention.pruned" in actions[:SAMPLE_SIZE]
 
 
 def _format_duration(duration: timedelta) -> str:

@@ -175,7 +175,7 @@ def _has_blocked_probes(endpoint: Endpoint) -> bool:
 
 def _get_stall_start(endpoint: Any, limit_ends: Collection[datetime], now: datetime) -> datetime | None:
     state = endpoint.state
-    # Workers of releases before 0.4.0 record only the last success and failure.
+    # `progress_at` can be None although the endpoint has had attempts.
     progress = [state.progress_at, state.last_success_at, state.last_failure_at]
     if endpoint.blocked_id or _has_blocked_probes(endpoint):
         # Each blocked attempt takes a token and schedules a retry or a probe, so these explain no wait.

@@ -25,7 +25,7 @@ from .base import M, Section, SectionedForm, Setting, Values
 from .secrets import SECRET_SUFFIXES
 
 FINGERPRINTS_FIELD: Final = "initial_fingerprints"
-# The first word of the field. Without it, the fingerprints are those of an earlier release's admin.
+# The first word of the field. It identifies the format of the fingerprints that follow.
 _VERSION: Final = "2"
 # The fingerprints must fit in a draft.
 _FINGERPRINT_LENGTH: Final = 10

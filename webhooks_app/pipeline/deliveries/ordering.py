@@ -20,8 +20,8 @@ leaves a gap before its positions. A replay only reads the counter, and uses the
 the next fan-out will leave. Its deliveries then follow all earlier ones and precede all later ones. Replays
 of one endpoint cannot collide, because each holds the lock on the endpoint's state row.
 
-Workers of version 0.3.0 and earlier leave no gap. While a replay's transaction is open, they use the first
-half of the gap. After the commit, the replay advances the counter past its own positions.
+After the commit, the replay advances the counter past its own positions, so that the many batches of a large
+recovery do not fill the gap.
 """
 
 from collections import Counter
@@ -33,7 +33,6 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from django.db import transaction
 
-from ...conf import current
 from ...core.matching.ordering import ordering_owner
 from ...core.matching.subscriptions import get_ordering_group
 from ...db.locks import add_to_lock_value, read_lock_value
@@ -127,13 +126,7 @@ def get_lane(ordering: str, event: OrderedEvent | None) -> str | None:
     """
     if event is None:
         return get_ordering_group(ordering, tenant_id=None, owner_kind=None, owner_id=None)
-    kind, owner_id = ordering_owner(
-        event.owner_kind,
-        event.owner_id,
-        event.subject,
-        event.environment,
-        by_subject=current().SUBJECTS_AS_OWNERS,
-    )
+    kind, owner_id = ordering_owner(event.owner_kind, event.owner_id, event.subject, event.environment)
     return get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
 
 

@@ -87,7 +87,7 @@ class Draft:
 
         `SUBJECT_KIND` marks an event that gets its sequence number during fan-out. See `fan_out.subjects`.
         """
-        is_numbered_later = self.subject is not None and settings.numbers_subjects
+        is_numbered_later = self.subject is not None and settings.SUBJECT_SEQUENCES
         return self.owner or (SUBJECT_KIND if is_numbered_later else None, None)
 
 

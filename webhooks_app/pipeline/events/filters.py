@@ -48,7 +48,7 @@ def read_filter_options(formats: object) -> FormatOptions:
         payload=current["payload_mode"],
         fields=frozenset(current["fields"]),
         acknowledged=frozenset(current["acknowledged_fields"]),
-        pinned=read_pinned_versions(current, pins_snapshots=conf.current().PIN_SNAPSHOT_ENDPOINTS),
+        pinned=read_pinned_versions(current),
     )
 
 

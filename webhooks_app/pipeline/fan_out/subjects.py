@@ -78,7 +78,7 @@ def _may_be_counted(event: PlannedEvent, entry: Entry) -> bool:
     """Return whether the entry waits for a number, or is new and has an owner."""
     is_new = event.item.key is None
     return entry.owner_kind == SUBJECT_KIND or (
-        is_new and entry.owner_id is not None and current().numbers_subjects
+        is_new and entry.owner_id is not None and current().SUBJECT_SEQUENCES
     )
 
 

@@ -8,7 +8,7 @@ from ...db.dialect import Dialect
 from ..scheduling.admission import EndpointSnapshot
 from ..work import ClaimedDelivery
 
-# The size of an event that an earlier release stored is known only if its outbox is in this database.
+# The size of an event without `body_bytes` is known only if its outbox is in this database.
 # `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
 # `LOOKUP()` is not SQL. See `Dialect.bind()`.
 # No alias may be named `due_at`, because `ORDER BY due_at` would then sort by it instead of using the index.

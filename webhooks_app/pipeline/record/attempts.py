@@ -5,8 +5,7 @@ To keep a failing receiver from filling the disk, the amount that is stored depe
 - A failed first attempt stores a large part of the response. If a receiver starts to fail later, the first
   attempts of new events show why.
 - An intermediate failure stores the start of the response only until a later attempt stores one. That is a
-  failed attempt after the first `DETAILED_ATTEMPTS`, unless it is manual or the delivery's last attempt. With
-  KEEP_LATEST_RESPONSE=False, it stores only the status and the error.
+  failed attempt after the first `DETAILED_ATTEMPTS`, unless it is manual or the delivery's last attempt.
 - Any other attempt stores the start of the response.
 
 The KEEP_ALL_RESPONSES setting stores every response instead. Responses count toward the storage quota of the
@@ -89,8 +88,7 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
         for attempt, response in attempts_with_responses
         if attempt.delivery.number > DETAILED_ATTEMPTS + 1 and response != _NO_RESPONSE
     }
-    replaces = current().KEEP_LATEST_RESPONSE and not keep_all
-    replaced_sizes = _measure_intermediate_responses(tx, replacing) if replaces else {}
+    replaced_sizes = {} if keep_all else _measure_intermediate_responses(tx, replacing)
     exhausted_quota_keys = _charge(tx, attempts_with_responses, replaced_sizes, now)
     over_quota = {
         attempt.delivery.endpoint_id
@@ -173,8 +171,6 @@ def _get_stored_response(attempt: EvaluatedAttempt, *, keep_all: bool) -> Stored
         return _NO_RESPONSE
     if keep_all:
         return _as_json(attempt.result.headers), attempt.result.body
-    if _is_intermediate_failure(attempt) and not current().KEEP_LATEST_RESPONSE:
-        return _NO_RESPONSE
     # Responses to operational events are always truncated. One failed delivery can send such an event to each
     # of the owner's endpoints, and all of those requests can fail too.
     keep_full_body = (

@@ -204,8 +204,8 @@ class EndpointSnapshot:
     def is_new_or_slow(self) -> bool:
         """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots."""
         if self.state.latency_ms is None:
-            # Earlier releases also raised the limit after quick connection errors, which ended this state.
-            # A limit that starts at `min_in_flight` does not end it.
+            # A stored limit that has grown ends this state, even without a latency. A limit that starts at
+            # `min_in_flight` does not.
             unproven_limit = max(SLOW_CONCURRENCY, self.min_in_flight or 0)
             return min(self.state.window, self.max_in_flight) <= unproven_limit
         return self.is_slow

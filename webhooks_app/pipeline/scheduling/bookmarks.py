@@ -9,8 +9,8 @@ transaction that had not finished in that snapshot, and an index on the entries'
 A bookmark is always applied in the statement that reads the entries. That statement therefore returns the
 same rows as it would without the bookmark, so a late commit cannot be overtaken.
 
-The exception is an entry that becomes pending again and keeps its old transaction ID, for example because a
-process of an earlier release cancels it. It waits for the next complete read, which replaces the bookmark.
+The exception is an entry that becomes pending again and keeps its old transaction ID, for example after a
+manual change of its row. It waits for the next complete read, which replaces the bookmark.
 
 The cost that still grows is PostgreSQL's check of the primary key, whenever a state row gets a new poll time
 or moves to another page. A worker with a bookmark therefore changes poll times less often.

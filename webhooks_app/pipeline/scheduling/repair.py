@@ -2,7 +2,7 @@
 
 A delivery is overlooked if it is unclaimed and due earlier than its endpoint's state row says, or if it is
 due now but no poll is scheduled soon. The pipeline never leaves a row like that, so each repair points to a
-manual change of the tables, a worker of an older release, or a bug.
+manual change of the tables or a bug.
 """
 
 import time

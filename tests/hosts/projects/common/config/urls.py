@@ -5,6 +5,6 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("shop/", include("shop.urls")),
     path("webhooks/portal/", include("webhooks_app.portal.urls")),
-    path("webhooks/in/", include("webhooks_app.sources.urls")),
+    path("webhooks/in/", include("webhooks_app.inbound.urls")),
     path("webhooks/", include("webhooks_app.urls")),
 ]

@@ -10,7 +10,7 @@ class ShopConfig(AppConfig):
 
     def ready(self):
         from webhooks_app import connect_model, emit, event_type
-        from webhooks_app.sources import webhook_handler
+        from webhooks_app.inbound import webhook_handler
 
         schema = {"type": "object", "properties": {"item": {"type": "string"}}}
         event_type(

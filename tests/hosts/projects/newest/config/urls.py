@@ -21,6 +21,6 @@ urlpatterns = [
     path("shop/ship/", ship),
     path("shop/", include("shop.urls")),
     path("webhooks/portal/", include("webhooks_app.portal.urls")),
-    path("webhooks/in/", include("webhooks_app.sources.urls")),
+    path("webhooks/in/", include("webhooks_app.inbound.urls")),
     path("webhooks/", include("webhooks_app.urls")),
 ]

@@ -8,7 +8,7 @@ register(site)
 
 integrations = [
     path("portal/", include("webhooks_app.portal.urls")),
-    path("in/", include("webhooks_app.sources.urls")),
+    path("in/", include("webhooks_app.inbound.urls")),
     path("", include("webhooks_app.urls")),
 ]
 urlpatterns = [

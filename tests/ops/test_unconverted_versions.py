@@ -1,0 +1,58 @@
+"""An endpoint that is pinned to an old version without a converter is reported."""
+
+import json
+
+import pytest
+from django.db import transaction
+
+from webhooks_app import create_endpoint, emit, event_type, event_types
+from webhooks_app.destinations import memory
+from webhooks_app.ops.doctor import versions
+from webhooks_app.worker import inline
+
+pytestmark = pytest.mark.django_db
+QUEUE_URL = "memory://localhost/orders"
+
+
+@pytest.fixture(autouse=True)
+def _settings(configure):
+    configure(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory"])
+
+
+def deliver(event_type, data):
+    """Emit an event, and return the envelope that the last endpoint received."""
+    with transaction.atomic():
+        emit(event_type, data)
+    inline.run()
+    return json.loads(memory.records_in("orders")[-1].body)
+
+
+def convert(event_type, data, source, target):
+    return data
+
+
+def test_doctor_reports_endpoints_that_get_new_data_with_an_old_version(configure):
+    event_type("user.made", version=2)
+    snapshot, _ = create_endpoint(QUEUE_URL, ["order.*"], payload_mode="snapshot", fields=["n"])
+    pinned, _ = create_endpoint(QUEUE_URL, ["user.*"], api_version="latest")
+    create_endpoint(QUEUE_URL, ["*"])
+
+    def reported():
+        text = " ".join(finding.message for finding in versions.check_pinned_versions())
+        return [endpoint for endpoint in (snapshot, pinned) if endpoint.public_id in text]
+
+    assert reported() == []
+    event_types._types.clear()
+    event_type("user.made", version=3)
+    assert reported() == [pinned]
+    configure(API_VERSION="2027-01-01")
+    assert reported() == [snapshot, pinned]
+    configure(PAYLOAD_CONVERTER=f"{__name__}.convert")
+    assert reported() == []
+
+
+def test_sending_new_data_with_an_old_version_is_logged_once(configure, caplog):
+    create_endpoint(QUEUE_URL, ["*"], format="envelope", payload_mode="snapshot", fields=["n"])
+    configure(API_VERSION="2027-02-03")
+    assert [deliver("order.paid", {"n": 1})["api_version"] for _ in range(2)] == ["2026-10-01"] * 2
+    assert caplog.text.count("PAYLOAD_CONVERTER") == 1

@@ -1,1 +1,0 @@
-"""The former location of `webhooks_app.topics`."""

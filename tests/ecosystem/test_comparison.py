@@ -2,7 +2,9 @@
 
 import pytest
 
-from .comparison import CHANGED, Operation, compare, read_record
+from tests.compat.releases import PREVIOUS_RELEASE
+
+from .comparison import CHANGED, DATA, Operation, compare
 from .packages import PACKAGES
 
 SAVE = Operation("Order.edit", "related", "save")
@@ -32,5 +34,5 @@ def test_operations_must_be_recorded_and_must_run():
 
 
 def test_previous_release_is_recorded_for_every_package():
-    assert all(map(read_record, PACKAGES))
+    assert {path.stem for path in (DATA / PREVIOUS_RELEASE).glob("*.json")} == PACKAGES.keys()
     assert CHANGED.keys() <= PACKAGES.keys()

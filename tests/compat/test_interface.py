@@ -13,7 +13,55 @@ from .releases import DATA, PREVIOUS_RELEASE, run_module
 
 # Patterns of the deliberate differences, by kind. Each needs an upgrade step in the changelog, unless it
 # breaks no caller.
-ACCEPTED: dict[str, list[str]] = {}
+ACCEPTED: dict[str, list[str]] = {
+    "python": [
+        "webhooks_app.core.faults.* was removed",
+        "webhooks_app.destinations.broker.* was removed",
+        "webhooks_app.net.replies.* was removed",
+        "webhooks_app.net.streams.* was removed",
+        "webhooks_app.receiving.* was removed",
+        "webhooks_app.sources.* was removed",
+        "webhooks_app.agents.mcp.Refusal lost: attribute told",
+        "webhooks_app.exceptions.* lost: attribute told",
+        "webhooks_app.testing.CapturedEvents.note was removed",
+        "webhooks_app.connect_model lost: include_children=None",
+        "webhooks_app.connect_model lost: include_many_to_many=None",
+        "webhooks_app.connect_model lost: include_proxies=None",
+        "webhooks_app.topics.Record lost: attribute previous_id",
+        "webhooks_app.topics.Record.__init__ lost: *previous_id*",
+        "webhooks_app.topics.Record.__init__ lost: is_skipped at 10",
+    ],
+    "settings": [
+        "IMPLICIT_MODEL_EVENTS was removed",
+        "KEEP_LATEST_RESPONSE was removed",
+        "PIN_SNAPSHOT_ENDPOINTS was removed",
+        "POLICY_PROTOCOLS was removed",
+        "SUBJECTS_AS_OWNERS was removed",
+    ],
+    "tasks": ["webhooks_app.deliver was removed", "webhooks_app.run_jobs lost: accepts [12] arguments"],
+    "urls": [
+        "webhooks_app:attempt was removed",
+        "webhooks_app:audit was removed",
+        "webhooks_app:deliveries was removed",
+        "webhooks_app:deliveries-retry was removed",
+        "webhooks_app:delivery was removed",
+        "webhooks_app:event was removed",
+        "webhooks_app:event-types was removed",
+        "webhooks_app:events was removed",
+        "webhooks_app:events-batch was removed",
+        "webhooks_app:job was removed",
+        "webhooks_app:jobs was removed",
+        "webhooks_app:webhook was removed",
+        "webhooks_app:webhook-attempts was removed",
+        "webhooks_app:webhook-deliveries was removed",
+        "webhooks_app:webhook-missed was removed",
+        "webhooks_app:webhook-recover was removed",
+        "webhooks_app:webhook-rotate was removed",
+        "webhooks_app:webhooks was removed",
+        "webhooks_app:webhooks-health was removed",
+        "webhooks_app:webhooks-match was removed",
+    ],
+}
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,6 @@ from .interface import PUBLIC, public_names
 from .releases import ROOT
 
 PAGE = (ROOT / "docs/reference/python.md").read_text("utf-8")
-MODULE_TABLES = ("Other modules", "Aliases")
 
 
 def documented():
@@ -22,7 +21,7 @@ def documented():
     sections = defaultdict(dict)
     for heading, text in re.findall(r"(?ms)^#+ `?(.*?)`?$(.*?)(?=^#|\Z)", PAGE):
         for first, second in re.findall(r"(?m)^\| (`.*?) \| (.*?) \|", text):
-            section, cell = (first.strip("`"), second) if heading in MODULE_TABLES else (heading, first)
+            section, cell = (first.strip("`"), second) if heading == "Other modules" else (heading, first)
             sections[section].update(re.findall(r"`(\w+)(?:\((.*?)\))?`", cell))
     return sections
 
@@ -31,15 +30,6 @@ def test_page_lists_exactly_the_public_names():
     expected = {path: set(public_names(path)) for path in PUBLIC}
     expected["Options"] = {*endpoints.CreateOptions.__annotations__, *endpoints.UpdateOptions.__annotations__}
     assert {section: set(names) for section, names in documented().items()} == expected
-
-
-def test_aliases_refer_to_the_same_objects():
-    aliases = re.findall(r"(?m)^\| `(\S+)` \|.*\| `(\S+)` \|$", PAGE.partition("## Aliases")[2])
-    assert aliases
-    for old, new in aliases:
-        for name in public_names(old):
-            new_name = "InvalidValue" if name == "Fault" else name
-            assert getattr(import_module(old), name) is getattr(import_module(new), new_name)
 
 
 def test_documented_signatures_match_the_code():

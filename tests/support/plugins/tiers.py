@@ -30,7 +30,6 @@ REST_PATHS = (
     "tests/topics/test_rabbitmq.py",
     "tests/topics/test_redis_streams.py",
     # Upgrades.
-    "tests/compat/test_topic_positions.py",
     "tests/compat/test_upgrade.py",
     "tests/migrations/",
     # Other languages and separate processes.

@@ -185,6 +185,7 @@ def create_endpoint(
     tenant: Reference | EllipsisType = ...,
     *,
     partner: Reference | EllipsisType = ...,
+    platform: bool = False,
     actor: Actor = SYSTEM_ACTOR,
     **options: Unpack[CreateOptions],
 ) -> EndpointWithSecret:
@@ -195,10 +196,10 @@ def create_endpoint(
     Args:
         url: The URL that receives the events. Its host name is resolved and validated.
         event_types: Event types or patterns, such as `["order.*"]`. `["*"]` subscribes to all types.
-        tenant: The tenant whose events the endpoint receives, given as in `emit()`. If you omit both
-            `tenant` and `partner`, the endpoint receives the events of **every** tenant. Passing None
-            raises InvalidRequest.
+        tenant: The tenant whose events the endpoint receives, given as in `emit()`.
         partner: Instead of `tenant`, the partner whose tenants' events the endpoint receives.
+        platform: Instead of both, receive the events of every tenant, and those without a tenant. One of the
+            three arguments is required, unless `actor` is a tenant or partner, which then owns the endpoint.
         **options: The keys of `CreateOptions`. See "Options" in docs/reference/python.md.
 
     Raises:
@@ -207,7 +208,8 @@ def create_endpoint(
     """
     protect_error_reports()
     _check_keywords("create_endpoint", options, CreateOptions.__optional_keys__)
-    created = _register(actor, tenant, partner, {**options, "url": url, "event_types": event_types})
+    values = {**options, "url": url, "event_types": event_types, "platform": platform}
+    created = _register(actor, tenant, partner, values)
     return EndpointWithSecret(created.endpoint, created.secret)
 
 
@@ -220,6 +222,7 @@ def create_pull(
     tenant: Reference | EllipsisType = ...,
     *,
     partner: Reference | EllipsisType = ...,
+    platform: bool = False,
     actor: Actor = SYSTEM_ACTOR,
     **options: Unpack[CreateOptions],
 ) -> PullEndpoint:
@@ -229,7 +232,8 @@ def create_pull(
     """
     protect_error_reports()
     _check_keywords("create_pull", options, CreateOptions.__optional_keys__)
-    created = _register(actor, tenant, partner, {**options, "pull": True, "event_types": event_types})
+    values = {**options, "pull": True, "event_types": event_types, "platform": platform}
+    created = _register(actor, tenant, partner, values)
     return PullEndpoint(created.endpoint, created.secret, created.pull_token)
 
 
@@ -262,8 +266,8 @@ def aws_trust_policy(
 ) -> TrustPolicy:
     """Return the trust policy, with the external ID, that the IAM roles of a tenant or partner must have.
 
-    Pass `tenant` or `partner` as in `create_endpoint()`. All fields of the result are None unless
-    AWS_PRINCIPAL_ARN is set.
+    Pass `tenant` or `partner` as in `create_endpoint()`, or neither for the actor's own policy. All fields of
+    the result are None unless AWS_PRINCIPAL_ARN is set.
     """
     protect_error_reports()
     with use_argument_names():

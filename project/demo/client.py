@@ -34,6 +34,8 @@ class Client:
         }
         if consumer.tenant:
             payload["tenant_id"] = consumer.tenant
+        else:
+            payload["platform"] = True
         return self._post("webhooks", payload)
 
     def register_queue(self, consumer: Consumer, port: int) -> None:

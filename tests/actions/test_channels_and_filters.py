@@ -232,7 +232,9 @@ def test_filter_sees_converted_data_and_a_converter_error_loses_nothing(create, 
 def test_filter_applies_to_operational_events(create, receiver):
     failing = create()
     watchers = [
-        create_endpoint(failing.url, ["webhook.disabled"], filter={"data.webhook_id": name}).endpoint
+        create_endpoint(
+            failing.url, ["webhook.disabled"], platform=True, filter={"data.webhook_id": name}
+        ).endpoint
         for name in (failing.public_id, "another")
     ]
     receiver.status = 410

@@ -22,7 +22,7 @@ OWN = {
 def get_errors(**values) -> list[tuple[str, str]]:
     """Return the validation errors of a registration request."""
     with pytest.raises(InvalidRequest) as caught:
-        register_endpoint(OPERATOR, {"url": URL, "events": ["*"], **values})
+        register_endpoint(OPERATOR, {"url": URL, "events": ["*"], "tenant_id": "acme", **values})
     return caught.value.errors
 
 

@@ -202,7 +202,7 @@ def test_warnings_depend_on_the_other_settings(settings):
     snapshot = {"payload_mode": "snapshot", "fields": ["lines.sku"]}
     assert "does not receive" in warn({"data.urgent": True}, **snapshot)
     assert warn({"data.lines": {"$exists": True}, "data.lines.sku": "a"}, **snapshot) == ""
-    assert 'mean "42"?' in warn({"tenant_id": 42}, tenant_id=None)
+    assert 'mean "42"?' in warn({"tenant_id": 42}, tenant_id=None, platform=True)
     settings.WEBHOOKS = {**settings.WEBHOOKS, "REDACT": {"*": {"coupon": "hash", "buyer": "drop"}}}
     assert "only a hash" in warn({"data.coupon": "a"})
     assert "does not receive" in warn({"data.buyer.country": "DE"})

@@ -13,7 +13,7 @@ from webhooks_app.models import AuditEntry, Endpoint, EndpointSecret, EndpointSt
 
 pytestmark = pytest.mark.django_db
 
-SCOPES = [{"tenant_id": "acme"}, {"partner_id": "umbrella"}, {}]
+SCOPES = [{"tenant_id": "acme"}, {"partner_id": "umbrella"}, {"platform": True}]
 
 
 @pytest.mark.parametrize("scope", SCOPES)

@@ -140,8 +140,8 @@ def test_none_is_rejected_as_an_environment_filter():
         endpoints.list(environment=None)
 
 
-def test_endpoint_without_an_owner_receives_the_events_of_every_tenant(url, receiver):
-    _, secret = create_endpoint(url, ["*"])
+def test_platform_endpoint_receives_the_events_of_every_tenant(url, receiver):
+    _, secret = create_endpoint(url, ["*"], platform=True)
     assert [deliver("acme"), deliver("other")] == verified_ids(receiver, secret)
 
 

@@ -106,7 +106,7 @@ def test_all_errors_are_reported_together():
 )
 def test_error_names_the_invalid_field(values, path):
     with pytest.raises(InvalidRequest) as caught:
-        register_endpoint(OPERATOR, {"url": URL, "events": ["*"], **values})
+        register_endpoint(OPERATOR, {"url": URL, "events": ["*"], "tenant_id": "acme", **values})
     assert [each for each, _ in caught.value.errors] == [path]
 
 
@@ -139,7 +139,7 @@ def test_permission_is_required():
         (partner(), {}, (None, "umbrella")),
         (partner(), {"partner_id": "umbrella"}, (None, "umbrella")),
         (partner(), {"tenant_id": "ours"}, ("ours", None)),
-        (OPERATOR, {}, (None, None)),
+        (OPERATOR, {"platform": True}, (None, None)),
         (OPERATOR, {"tenant_id": "anybody"}, ("anybody", None)),
         (OPERATOR, {"partner_id": "anybody"}, (None, "anybody")),
     ],

@@ -74,7 +74,7 @@ def test_endpoints_with_their_deliveries_attempts_and_audit(owners, actor, seen)
         ({"tenant_id": "ours"}, "tenant:ours"),
         ({"tenant_id": "ours", "actor": partner()}, "tenant:ours"),
         ({"partner_id": "umbrella"}, "partner:umbrella"),
-        ({"tenant_id": None}, "platform"),
+        ({"platform": True}, "platform"),
     ],
 )
 def test_endpoint_created_by_a_partner_belongs_to_the_tenant(whose, owner):

@@ -25,9 +25,9 @@ def submit(client: Client, path: str, /, **values: Any) -> Any:
 
 
 def test_all_tenants_must_be_selected_explicitly(boss: Client) -> None:
-    for values, field in (({}, "tenant_id"), ({"tenant_id": "acme", "all_tenants": "on"}, "all_tenants")):
+    for values, field in (({}, "tenant_id"), ({"tenant_id": "acme", "platform": "on"}, "platform")):
         assert list(submit(boss, ADD, url=rows.URL, **values).context["form"].errors) == [field]
-    submit(boss, ADD, url=rows.URL, all_tenants="on")
+    submit(boss, ADD, url=rows.URL, platform="on")
     assert Endpoint.objects.get().scope == "platform"
 
 

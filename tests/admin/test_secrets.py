@@ -157,7 +157,7 @@ def test_api_key_cannot_exceed_its_creators_permissions(staff: Callable[..., Cli
 def test_routing_events_requires_permission_to_view_them(staff: Callable[..., Client]) -> None:
     staff_client, endpoint = staff("add_endpoint", "change_endpoint"), rows.endpoint()
     sent = fields_of(
-        staff_client.get(ADD).content.decode(), url="https://mine.customer.com/", events="*", all_tenants="on"
+        staff_client.get(ADD).content.decode(), url="https://mine.customer.com/", events="*", platform="on"
     )
     url = settings_url(endpoint.pk)
     moved = fields_of(staff_client.get(url).content.decode(), url="https://mine.customer.com/")

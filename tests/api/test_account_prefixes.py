@@ -44,6 +44,8 @@ CELLS = [
     for function in PROJECTS
     for caller in (CALLERS if function == "look_up_account" else ["partner:p", "platform"])
 ]
+# Without a function, a partner must name the owner of these under any prefix that has arguments.
+GRANTING_OPERATIONS = {"createWebhook", "createPortalLink", "getAwsTrustPolicy"}
 OWNER_COLUMNS = {
     "endpoint": "COALESCE(tenant_id, partner_id)",
     "job": "COALESCE(tenant_id, partner_id)",
@@ -216,7 +218,10 @@ def test_grid(configure, log_in, monkeypatch, function, caller):
                 succeeded.add(call.operation)
             for prefix in prefixes:
                 outcome = try_request(client, f"/{prefix}/{route}", body, call.media_type)
-                if must_reject(call, owner, PROJECTS[function][prefix], plain):
+                is_ambiguous = function is None and plain.owners == {"p"} and not owner
+                if must_reject(call, owner, PROJECTS[function][prefix], plain) or (
+                    is_ambiguous and call.operation in GRANTING_OPERATIONS
+                ):
                     fields = ("tenant_id", "tenantid", "partner_id", "webhook_id")
                     expected = [Outcome(400, set(), {field}) for field in fields]
                 else:
@@ -244,7 +249,19 @@ def test_staff_must_name_the_tenant_even_before_any_is_stored(configure, log_in,
     assert error["path"] == "tenant_id"
     assert "required" in error["message"]
     assert not Endpoint.objects.exists()
-    assert post(staff, "/v/1/api/v1/webhooks", WEBHOOK).status_code == 201
+    assert post(staff, "/v/1/api/v1/webhooks", WEBHOOK | {"platform": True}).status_code == 201
+
+
+@pytest.mark.parametrize("function", [None, "format_tenant"])
+@pytest.mark.parametrize("caller", ["staff", "platform", "support", "partner:p"])
+def test_omitted_owner_grants_no_other_account(configure, log_in, function, caller):
+    configure(function)
+    client = log_in(caller)
+    for route, body in (("webhooks", WEBHOOK), ("portal-links", {})):
+        [error] = post(client, f"/o/slug-a/api/v1/{route}", body).json()["errors"]
+        assert error["path"] == "tenant_id"
+    wider = {"partner_id": "p"} if caller == "partner:p" else {"platform": True}
+    assert post(client, "/o/slug-a/api/v1/webhooks", WEBHOOK | wider).status_code == 201
 
 
 def test_failing_function_is_not_reported_as_invalid_input(configure, log_in):
@@ -316,7 +333,7 @@ def test_header_gives_the_outcome_of_a_url_without_an_account(configure, log_in,
 def test_error_names_the_header_which_grants_no_access(configure, log_in):
     configure("format_tenant")
     url = "/o/slug-a/api/v1/webhooks"
-    response = post(log_in("staff"), url, WEBHOOK, ignore_url_account="false")
+    response = post(log_in("staff"), url, WEBHOOK | {"tenant_id": "c"}, ignore_url_account="false")
     assert "Ignore-URL-Account: true" in response.json()["fix"]
     assert post(log_in("tenant:b"), url, WEBHOOK, ignore_url_account="true").status_code == 403
 
@@ -351,10 +368,11 @@ def test_idempotent_retries(configure, log_in):
     client = log_in("platform")
     url = "/o/slug-a/api/v1/webhooks"
     configure(None)
-    accepted = post(client, url, WEBHOOK, idempotency_key="1")
+    foreign = {**WEBHOOK, "tenant_id": "c"}
+    accepted = post(client, url, foreign, idempotency_key="1")
     configure("format_tenant")
-    assert post(client, url, WEBHOOK, idempotency_key="1").json()["id"] == accepted.json()["id"]
-    assert post(client, url, WEBHOOK, idempotency_key="2").status_code == 400
+    assert post(client, url, foreign, idempotency_key="1").json()["id"] == accepted.json()["id"]
+    assert post(client, url, foreign, idempotency_key="2").status_code == 400
     for _ in range(2):
         assert post(client, url, {**WEBHOOK, "tenant_id": "a"}, idempotency_key="2").status_code == 201
     assert Endpoint.objects.count() == 2

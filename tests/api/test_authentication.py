@@ -153,7 +153,7 @@ def test_staff_without_permissions_is_denied() -> None:
 
 def test_an_unsafe_method_needs_the_csrf_token() -> None:
     client = signed_in(is_superuser=True)
-    body = {"url": "https://x.hooks.test/", "events": ["*"]}
+    body = {"url": "https://x.hooks.test/", "events": ["*"], "tenant_id": "a"}
     rejected = Api(client=client).post("/webhooks", body)
     assert (rejected.status_code, rejected.json()["code"]) == (403, "csrf_failed")
     assert Api(client=client).post("/webhooks", body, **csrf(client)).status_code == 201

@@ -12,7 +12,7 @@ from django.urls import include, path
 from tests.support.api.client import Api
 from webhooks_app.models import Endpoint
 
-WEBHOOK = {"url": "https://x.hooks.test/in", "events": ["*"]}
+WEBHOOK = {"url": "https://x.hooks.test/in", "events": ["*"], "tenant_id": "a"}
 
 
 class TwoFactorSite(admin.AdminSite):

@@ -57,7 +57,8 @@ def test_python_api_trims_pasted_values(padded: str) -> None:
 def test_padded_id_is_kept_with_a_warning(
     api: Callable[..., Api], field: str, value: Any, warning: str
 ) -> None:
-    created = api("platform").post("/webhooks", {**WEBHOOK, field: value}).json()
+    body = {**WEBHOOK, "platform": field == "identity_ids", field: value}
+    created = api("platform").post("/webhooks", body).json()
     assert getattr(Endpoint.objects.get(), field) == value
     assert any(each.startswith(warning) for each in created["warnings"])
 

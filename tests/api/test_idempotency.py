@@ -158,7 +158,7 @@ def test_staff_sessions_support_idempotency() -> None:
     client = Client()
     client.force_login(user)
     staff = Api(client=client)
-    first, second = (staff.post("/webhooks", WEBHOOK, **KEY) for _ in range(2))
+    first, second = (staff.post("/webhooks", {**WEBHOOK, "tenant_id": "a"}, **KEY) for _ in range(2))
     assert first.status_code == 201
     assert replayed(second)
     assert Endpoint.objects.count() == 1

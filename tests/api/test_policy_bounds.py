@@ -20,7 +20,7 @@ def _settings(configure):
 
 @pytest.fixture
 def stored():
-    endpoint, _ = create_endpoint(URL, ["*"], policy="strict")
+    endpoint, _ = create_endpoint(URL, ["*"], platform=True, policy="strict")
     Endpoint.objects.update(policy_overrides=STORED)
     return endpoint.public_id
 
@@ -37,7 +37,7 @@ def stored():
 )
 def test_new_value_outside_the_bounds_is_rejected(configure, overrides, path):
     with pytest.raises(InvalidRequest, match=f"policy_overrides/{path}: must be from .* POLICY_BOUNDS"):
-        create_endpoint(URL, ["*"], policy="strict", policy_overrides=overrides)
+        create_endpoint(URL, ["*"], platform=True, policy="strict", policy_overrides=overrides)
     if path not in ("waits/0", "max_wait"):  # A custom policy can have the delays of `quick`.
         configure(POLICIES={"p": {"base": "strict", **overrides}})
         [error] = [message for message in run_checks(tags=["webhooks"]) if message.is_serious()]
@@ -72,12 +72,12 @@ def test_stored_value_does_not_excuse_a_changed_one(stored, changes, path):
 def test_bound_that_the_operator_set_is_enforced(configure, policy):
     configure(POLICY_BOUNDS={"min_wait": 5})
     with pytest.raises(InvalidRequest, match="waits/0: must be from 5"):
-        create_endpoint(URL, ["*"], policy=policy, policy_overrides={"waits": [1]})
+        create_endpoint(URL, ["*"], platform=True, policy=policy, policy_overrides={"waits": [1]})
 
 
 def test_quick_policy_can_be_extended_and_given_a_shorter_timeout():
     overrides = {"waits": [1, 2, 4, 8, 16], "total_timeout": 3}
     policy = get_endpoint_policy(
-        create_endpoint(URL, ["*"], policy="quick", policy_overrides=overrides).endpoint
+        create_endpoint(URL, ["*"], platform=True, policy="quick", policy_overrides=overrides).endpoint
     )
     assert (policy.waits, policy.connect_timeout, policy.total_timeout) == ((1, 2, 4, 8, 16), 3, 3)

@@ -19,7 +19,7 @@ def _settings(configure):
 @pytest.mark.parametrize("listing", ["events", "deliveries"])
 def test_events_are_found_by_the_name_of_a_proxy_model(api, monkeypatch, listing):
     monkeypatch.setattr("webhooks_app.actions.deliveries.search.apps", registry)
-    create_endpoint(QUEUE_URL, ["*"])
+    create_endpoint(QUEUE_URL, ["*"], platform=True)
     instance = RushOrder(pk=7)
     instance._state.adding = False
     with transaction.atomic():

@@ -250,9 +250,12 @@ def test_operators_need_no_event_permission() -> None:
     user.user_permissions.set(Permission.objects.filter(codename__in=["add_endpoint", "view_event"]))
     client = Client()
     client.force_login(user)
-    assert Api(client=client).post("/webhooks", {"url": URL, "events": ["*"]}).status_code == 201
+    assert (
+        Api(client=client).post("/webhooks", {"url": URL, "events": ["*"], "platform": True}).status_code
+        == 201
+    )
 
 
 def test_platform_key_is_not_an_operator(api: Callable[..., Api]) -> None:
-    assert denied(api("platform"), "POST", "/webhooks", {"url": URL, "events": ["*"]})
+    assert denied(api("platform"), "POST", "/webhooks", {"url": URL, "events": ["*"], "platform": True})
     assert not Endpoint.objects.exists()

@@ -213,7 +213,7 @@ def test_string_instead_of_list_gets_an_example(mine: Api) -> None:
         ("partner:p", {}, ("partner", None, "p")),
         ("partner:p", {"partner_id": "p"}, ("partner", None, "p")),
         ("partner:p", {"tenant_id": "b"}, ("tenant", "b", None)),
-        ("platform", {}, ("platform", None, None)),
+        ("platform", {"platform": True}, ("platform", None, None)),
         ("platform", {"tenant_id": "new"}, ("tenant", "new", None)),
         ("platform", {"partner_id": "q"}, ("partner", None, "q")),
     ],

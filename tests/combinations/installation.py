@@ -141,6 +141,7 @@ class Installation:
         created = create(
             list(hook.types),
             tenant=hook.tenant or ...,
+            platform=not hook.tenant,
             external_id=hook.name,
             policy_overrides=POLICY_OVERRIDES,
             ordering=hook.ordering,

@@ -1,5 +1,6 @@
 """Calls to the REST API and the Python API that work on the working tree and on a release."""
 
+import inspect
 import io
 import json
 from typing import Any
@@ -20,9 +21,20 @@ def emit_order(tenant: str, **options: Any) -> Any:
         return webhooks_app.emit("order.paid", data, tenant=tenant, owner=("order", "1"), **options)
 
 
+def get_platform_fields() -> dict[str, bool]:
+    """Return the fields that request a platform endpoint. 0.14.0 rejects `platform`, and needs no field."""
+    return (
+        {"platform": True} if "platform" in inspect.signature(webhooks_app.create_endpoint).parameters else {}
+    )
+
+
 def create_key(scope: str = "platform") -> str:
+    """Return a key with every permission."""
     output = io.StringIO()
-    call_command("webhooks_apikey", "create", "--scope", scope, stdout=output, stderr=io.StringIO())
+    permissions = [] if scope == "platform" else ["--permission=events:write", "--permission=webhooks:manage"]
+    call_command(
+        "webhooks_apikey", "create", "--scope", scope, *permissions, stdout=output, stderr=io.StringIO()
+    )
     return output.getvalue().strip()
 
 

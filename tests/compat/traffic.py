@@ -74,7 +74,9 @@ def signals() -> Items:
 def filters() -> Items:
     """List the operands that each operator accepts. The error for an unknown operator names the others."""
     api = Api(create_key())
-    created = api("POST", "webhooks", {"url": "https://hooks.customer.com/in", "events": ["a.b"]})
+    created = api(
+        "POST", "webhooks", {"url": "https://hooks.customer.com/in", "events": ["a.b"], "tenant_id": "acme"}
+    )
 
     def submit(operator, operand):
         return api.request("PATCH", f"webhooks/{created['id']}", {"filter": {"data.a": {operator: operand}}})

@@ -52,18 +52,18 @@ def test_pasted_url_works_and_stays_secret(urls: Any, consumer: Consumer, emit: 
     assert "customer.name: Jürgen" in consumer.requests[0].body.decode()
     assert TOKEN not in dump_database() + caplog.text
     with pytest.raises(InvalidRequest, match="is masked"):
-        endpoints.create(endpoint.url, ["*"])
+        endpoints.create(endpoint.url, ["*"], platform=True)
 
 
 def test_workflow_url_needs_an_explicit_format(urls: Any, caplog: Any):
-    assert endpoints.create(urls["workflow"], ["*"], format="teams").endpoint.rate_limit
+    assert endpoints.create(urls["workflow"], ["*"], platform=True, format="teams").endpoint.rate_limit
     assert TOKEN not in dump_database()
-    assert endpoints.create(urls["workflow"], ["*"]).endpoint.format == "envelope"
+    assert endpoints.create(urls["workflow"], ["*"], platform=True).endpoint.format == "envelope"
     assert 'set the format to "teams"' in caplog.text
 
 
 def test_switching_to_chat_covers_earlier_deliveries(consumer: Consumer, emit: Emit, clock: Clock):
-    endpoint, _ = endpoints.create(f"{consumer.url}/{TOKEN}", ["*"])
+    endpoint, _ = endpoints.create(f"{consumer.url}/{TOKEN}", ["*"], platform=True)
     consumer.answer(reply("500 Error"))
     emit()
     endpoints.update(endpoint, format="slack")
@@ -74,7 +74,7 @@ def test_switching_to_chat_covers_earlier_deliveries(consumer: Consumer, emit: E
 
 
 def test_new_url_changes_the_service(urls: Any, consumer: Consumer):
-    endpoint, _ = endpoints.create(urls["slack"], ["*"], format="slack")
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], platform=True, format="slack")
     assert endpoints.update(endpoint, url=urls["discord"]).format == "discord"
     assert TOKEN not in dump_database()
     assert endpoints.update(endpoint, url=consumer.url, format="raw").url == consumer.url
@@ -83,7 +83,7 @@ def test_new_url_changes_the_service(urls: Any, consumer: Consumer):
 
 
 def test_url_survives_a_new_master_key(urls: Any, product: Any, settings: Any):
-    endpoint, _ = endpoints.create(urls["slack"], ["*"], format="slack")
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], platform=True, format="slack")
     key = base64.b64encode(bytes(range(100, 132))).decode()
     product(MASTER_KEYS=[key, *settings.WEBHOOKS["MASTER_KEYS"]])
     assert reencrypt_secrets().remaining == 0
@@ -95,7 +95,7 @@ def test_url_survives_a_new_master_key(urls: Any, product: Any, settings: Any):
 def test_only_chat_hosts_skip_the_url_proof(urls: Any, product: Any, consumer: Consumer, proof: str):
     product(URL_PROOF=proof, SITE_URL="https://www.example.com")
     for url, is_verified in ((urls["slack"], True), (consumer.url, False)):
-        endpoint, _ = endpoints.create(url, ["*"], format="slack")
+        endpoint, _ = endpoints.create(url, ["*"], platform=True, format="slack")
         endpoints.test(endpoint)
         assert endpoints.get(endpoint).state.enabled is is_verified
 
@@ -107,7 +107,7 @@ def test_only_chat_hosts_skip_the_url_proof(urls: Any, product: Any, consumer: C
 )
 def test_markup_and_size_limits(consumer: Consumer, emit: Emit, text: str):
     for name in CHATS:
-        endpoints.create(f"{consumer.url}/{name}", ["*"], format=name)
+        endpoints.create(f"{consumer.url}/{name}", ["*"], platform=True, format=name)
     emit({f"{text[:40]}{index}": text for index in range(70 if text else 0)})
     discord, slack, teams = (each.body for each in sorted(consumer.requests, key=lambda each: each.line))
     message = json.loads(discord)
@@ -156,7 +156,7 @@ def test_pages_and_exports_hide_the_url(
     [({}, "envelope"), ({"format": "raw"}, "raw")],
 )
 def test_api_clients_with_other_formats_read_the_url_back(urls: Any, options: Any, expected: str):
-    endpoint, _ = endpoints.create(urls["slack"], ["*"], **options)
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], platform=True, **options)
     assert (endpoint.url, endpoint.format, endpoint.rate_limit) == (urls["slack"], expected, None)
     endpoint = endpoints.update(endpoint, url=urls["discord"])
     assert (endpoint.url, endpoint.format) == (urls["discord"], expected)

@@ -214,7 +214,9 @@ def test_deleted_webhook_is_not_called_and_its_events_are_recoverable(
 
 def test_error_in_a_200_fails_tests_and_probes(consumer: Consumer, emit: Any, clock: Any):
     overrides = {"reply_bytes": 0, "breaker": {"failures": 1}}
-    endpoint, _ = endpoints.create(consumer.url, ["*"], format="teams", policy_overrides=overrides)
+    endpoint, _ = endpoints.create(
+        consumer.url, ["*"], platform=True, format="teams", policy_overrides=overrides
+    )
     consumer.always = connector(429)
     assert endpoints.test(endpoint).status == "failed"
     emit()
@@ -259,7 +261,9 @@ def test_discord_wait(
     headers: Any,
     seconds: float,
 ):
-    endpoint, _ = endpoints.create(urls["discord"].replace("api/", f"api/{version}"), ["*"], format="raw")
+    endpoint, _ = endpoints.create(
+        urls["discord"].replace("api/", f"api/{version}"), ["*"], platform=True, format="raw"
+    )
     consumer.answer(respond(429, body, *headers))
     emit()
     hold = endpoints.get(endpoint).state.hold_until - attempts()[0].created_at
@@ -306,7 +310,7 @@ def test_discord_gets_at_most_50_requests_a_second(urls: Any, consumer: Consumer
     for number in range(15):
         host = "discordapp.com" if number % 2 else "discord.com"
         url = urls["discord"].replace("/12/", f"/{number}/").replace("discord.com", host)
-        endpoints.create(url, ["*"], format="discord")
+        endpoints.create(url, ["*"], platform=True, format="discord")
     for _ in range(4):
         emit()
     for _ in range(4):

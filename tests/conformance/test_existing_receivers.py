@@ -61,7 +61,7 @@ def test_headers_equal_those_of_django_webhook():
 @pytest.mark.parametrize("event_type", ["auth.Group/create", "auth.Group.create"])
 def test_body_equals_that_of_django_webhook(consumer: Consumer, emit: Emit, event_type: str):
     for external_id in (OLD_UUID, None):
-        endpoints.create(consumer.url, ["*"], format="django-webhook", external_id=external_id)
+        endpoints.create(consumer.url, ["*"], platform=True, format="django-webhook", external_id=external_id)
     emit({"id": 1, "name": "Jürgen 😊"}, type=event_type)
     assert sorted(request.body == RECORDED_BODY for request in consumer.requests) == [False, True]
 
@@ -71,7 +71,9 @@ def test_body_equals_that_of_django_webhook(consumer: Consumer, emit: Emit, even
 @pytest.mark.parametrize("tokens", [[], TOKENS[:1], TOKENS, [" padded ", "unsigned", "text:x", "${a://b}"]])
 def test_imported_secrets(product: Any, consumer: Consumer, emit: Emit, tokens: list[str], transport: str):
     product(TRANSPORT=transport)
-    endpoint, _ = endpoints.create(consumer.url, ["*"], signing=["django-webhook"], existing_secrets=tokens)
+    endpoint, _ = endpoints.create(
+        consumer.url, ["*"], platform=True, signing=["django-webhook"], existing_secrets=tokens
+    )
     emit()
     assert_signed_with(consumer.requests[0], tokens)
     _, secret = endpoints.rotate(endpoint)
@@ -81,8 +83,12 @@ def test_imported_secrets(product: Any, consumer: Consumer, emit: Emit, tokens: 
 
 def test_endpoint_without_secret_cannot_use_features_that_need_one(consumer: Consumer):
     with pytest.raises(InvalidRequest, match="v1 requires a secret"):
-        endpoints.create(consumer.url, ["*"], signing=["django-webhook", "v1"], existing_secrets=[])
-    endpoint, secret = endpoints.create(consumer.url, ["*"], signing=["django-webhook"], existing_secrets=[])
+        endpoints.create(
+            consumer.url, ["*"], platform=True, signing=["django-webhook", "v1"], existing_secrets=[]
+        )
+    endpoint, secret = endpoints.create(
+        consumer.url, ["*"], platform=True, signing=["django-webhook"], existing_secrets=[]
+    )
     assert secret == ""
     with pytest.raises(InvalidRequest, match="requires a secret"):
         endpoints.update(endpoint, receipts=True)
@@ -91,7 +97,9 @@ def test_endpoint_without_secret_cannot_use_features_that_need_one(consumer: Con
 
 
 def test_transition_to_standard_webhooks(consumer: Consumer, emit: Emit):
-    endpoint, _ = endpoints.create(consumer.url, ["*"], signing=["django-webhook"], existing_secrets=TOKENS)
+    endpoint, _ = endpoints.create(
+        consumer.url, ["*"], platform=True, signing=["django-webhook"], existing_secrets=TOKENS
+    )
     verifier = standardwebhooks.Webhook("whsec_" + base64.b64encode(TOKENS[0].encode()).decode())
     for signing in (["django-webhook", "v1"], ["v1"]):
         endpoints.rotate(endpoint, signing=signing, keep_secret=True)
@@ -106,7 +114,9 @@ def test_transition_to_standard_webhooks(consumer: Consumer, emit: Emit):
 @pytest.mark.parametrize(("size", "signing"), [(24, ["svix"]), (75, ["svix", "v1"])])
 def test_svix_library_needs_only_svix_headers(consumer: Consumer, emit: Emit, size: int, signing: list[str]):
     old = "whsec_" + base64.b64encode(bytes(range(size))).decode()
-    endpoint, _ = endpoints.create(consumer.url, ["*"], signing=signing, secret=old, format="raw")
+    endpoint, _ = endpoints.create(
+        consumer.url, ["*"], platform=True, signing=signing, secret=old, format="raw"
+    )
     _, new = endpoints.rotate(endpoint)
     emit()
     (request,) = consumer.requests
@@ -121,7 +131,9 @@ def test_svix_library_needs_only_svix_headers(consumer: Consumer, emit: Emit, si
 @pytest.mark.parametrize("secret", ["our-old-shared-secret", "whsec_not-base64!", "es256_şifre çok gizli"])
 @pytest.mark.parametrize("options", [{"signing": ["sha256"]}, {"policy": "quick"}])
 def test_plain_text_secret(consumer: Consumer, emit: Emit, secret: str, options: Any):
-    assert endpoints.create(consumer.url, ["*"], secret=f"{secret}\n", **options).secret == secret
+    assert (
+        endpoints.create(consumer.url, ["*"], platform=True, secret=f"{secret}\n", **options).secret == secret
+    )
     emit()
     (request,) = consumer.requests
     digest = hmac.digest(secret.encode(), request.body, "sha256").hex()

@@ -162,7 +162,12 @@ def test_failure_within_a_broker_batch(
     )
     queue = f"{failing}-{ordering}"
     endpoints.create(
-        f"memory://localhost/{queue}", ["*"], signing=["token"], format="lines", ordering=ordering
+        f"memory://localhost/{queue}",
+        ["*"],
+        platform=True,
+        signing=["token"],
+        format="lines",
+        ordering=ordering,
     )
     for number in (1, 2, 3):
         emit_event({"n": number})

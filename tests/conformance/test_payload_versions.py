@@ -44,7 +44,7 @@ def upgrade(product: Any) -> Callable[..., None]:
 
 
 def test_snapshot_keeps_its_version_until_it_is_upgraded(upgrade: Any, consumer: Consumer, emit: Emit):
-    endpoint, _ = endpoints.create(consumer.url, ["*"], **SNAPSHOT)
+    endpoint, _ = endpoints.create(consumer.url, ["*"], platform=True, **SNAPSHOT)
     upgrade()
     for changes in ({"fields": ["n"], "api_version": "2026-10-01"}, {"api_version": "latest"}):
         endpoints.update(endpoint, **changes)
@@ -61,7 +61,7 @@ def test_snapshot_keeps_its_version_until_it_is_upgraded(upgrade: Any, consumer:
 def test_schema_url_has_a_version(
     upgrade: Any, consumer: Consumer, emit: Emit, client: Client, options: Any, version: int, title: str
 ):
-    endpoint, _ = endpoints.create(consumer.url, ["*"], **options)
+    endpoint, _ = endpoints.create(consumer.url, ["*"], platform=True, **options)
     upgrade()
     endpoints.update(endpoint, format="cloudevents")
     emit(owner=("order", "7"))
@@ -72,7 +72,7 @@ def test_schema_url_has_a_version(
 
 
 def test_converter_cannot_expose_personal_fields(upgrade: Any, consumer: Consumer, emit: Emit):
-    endpoints.create(consumer.url, ["*"], format="raw", **SNAPSHOT)
+    endpoints.create(consumer.url, ["*"], platform=True, format="raw", **SNAPSHOT)
     upgrade(PAYLOAD_CONVERTER=f"{__name__}.convert")
     emit({"amount": 1.5, "email": "a@example.com"})
     emit({})
@@ -81,7 +81,7 @@ def test_converter_cannot_expose_personal_fields(upgrade: Any, consumer: Consume
 
 
 def test_migration_pins_existing_snapshots(consumer: Consumer):
-    endpoint, _ = endpoints.create(consumer.url, ["*"])
+    endpoint, _ = endpoints.create(consumer.url, ["*"], platform=True)
     endpoints.list().update(formats=[{"since": 0.0, "format": "envelope", **SNAPSHOT}])
     migration = import_module("webhooks_app.migrations.0033_pin_snapshot_versions")
     migration.pin_snapshots(apps, SimpleNamespace(connection=connection))
@@ -89,7 +89,7 @@ def test_migration_pins_existing_snapshots(consumer: Consumer):
 
 
 def test_existing_receiver_keeps_its_schema_url(upgrade: Any, consumer: Consumer, emit: Emit):
-    endpoint, _ = endpoints.create(consumer.url, ["*"])
+    endpoint, _ = endpoints.create(consumer.url, ["*"], platform=True)
     endpoints.list().update(formats=[{"since": 0.0, "format": "cloudevents", "source": "/shop"}])
     for changes in ({"description": "Orders"}, {"source": "/store"}, {"api_version": "latest"}):
         endpoints.update(endpoint, **changes)

@@ -40,7 +40,7 @@ def get_owner_emails(endpoint: Any) -> list[str]:
 
 def test_chat_messages(consumer: Consumer, emit: Any):
     for name in ("slack", "discord", "teams"):
-        endpoints.create(f"{consumer.url}/{name}", ["*"], format=name)
+        endpoints.create(f"{consumer.url}/{name}", ["*"], platform=True, format=name)
     emit({"text": [text for text, _ in TEXTS]})
     requests = sorted(consumer.requests, key=lambda request: request.line)
     discord, slack, teams = (json.loads(request.body) for request in requests)
@@ -52,7 +52,7 @@ def test_chat_messages(consumer: Consumer, emit: Any):
 
 
 def test_slack_fallback_has_the_fields_without_markup(consumer: Consumer, emit: Any):
-    endpoints.create(consumer.url, ["*"], format="slack")
+    endpoints.create(consumer.url, ["*"], platform=True, format="slack")
     emit({"total": 7, "to": "ann@example.com", "note": "`\u202a`` @channel <!here>", "long": ["x" * 400] * 9})
     text = json.loads(consumer.requests[0].body)["text"]
     assert text.startswith("order.paid\n```\ntotal: 7\nto: ann@example.com\n")

@@ -34,8 +34,8 @@ class Picky(Broker):
 
 def test_custom_destination_rejects_a_url_and_classifies_an_error():
     with pytest.raises(InvalidRequest, match="url: must name a queue"):
-        create_endpoint("picky://localhost/", ["*"])
-    create_endpoint("picky://localhost/orders", ["*"])
+        create_endpoint("picky://localhost/", ["*"], platform=True)
+    create_endpoint("picky://localhost/orders", ["*"], platform=True)
     with transaction.atomic():
         emit("order.paid", {})
     inline.run()

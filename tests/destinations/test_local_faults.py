@@ -77,7 +77,7 @@ def register(db, settings, server, bundle, certificate):
             authentication["login"] = {"username": "shop", "password": "hush"}
         url = URLS[kind].format(f"{HOST}:{server.port}")
         return register_endpoint(
-            ACTOR, {"url": url, "events": ["*"], "authentication": authentication}
+            ACTOR, {"url": url, "events": ["*"], "platform": True, "authentication": authentication}
         ).endpoint
 
     return create

@@ -24,7 +24,7 @@ def test_stored_headers_with_reserved_names_are_sent_and_can_be_updated(configur
     framing = ["Transfer_Encoding", "Content_Length"]
     with Receiver(status=204, keep_alive=False) as receiver:
         configure(TRANSPORT=transport, REQUIRE_HTTPS=False, EXTRA_PORTS=[receiver.port])
-        endpoint, _ = create_endpoint(f"http://hooks.customer.com:{receiver.port}/in", ["*"])
+        endpoint, _ = create_endpoint(f"http://hooks.customer.com:{receiver.port}/in", ["*"], platform=True)
         Endpoint.objects.update(headers=[{"name": name, "value": "old"} for name in sent + framing])
         endpoints.update(endpoint, headers=dict.fromkeys(sent + framing, "new"))
         with transaction.atomic():

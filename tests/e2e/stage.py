@@ -60,6 +60,7 @@ class Stage:
     def endpoint(self, name: str = "a", *, tenant: str | None = "t", **fields: Any) -> Endpoint:
         """Register an endpoint at the receiver's path `/name`: 13 attempts, a second apart."""
         values = {"events": ["*"], "policy_overrides": QUICK, **fields}
+        values["platform"] = tenant is None and "partner_id" not in fields
         return register_endpoint(
             self.actor, {"url": self.receiver.url(name), "tenant_id": tenant, **values}
         ).endpoint

@@ -45,7 +45,7 @@ def test_write_only_fields_can_be_personal():
     personal = ["password", "cards.number", "backup.brand"]
     definition = event_type("user.made", schema=Account, personal=personal)
     assert set(definition.published_schema["properties"]) == {"name", "cards"}
-    create_endpoint(QUEUE_URL, ["*"])
+    create_endpoint(QUEUE_URL, ["*"], platform=True)
     data = {
         "name": "Ann",
         "password": "x",

@@ -27,6 +27,7 @@ def _settings(configure):
 
 def subscribe(name="events", **options):
     options = {"format": "cloudevents", "ordering": "fifo", **options}
+    options["platform"] = "tenant" not in options
     return create_endpoint(f"memory://localhost/{name}", ["order.*"], **options).endpoint
 
 

@@ -3,6 +3,7 @@
 import pytest
 from django.db import connection
 
+from tests.support.api.client import Api
 from tests.support.commands import run
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import authenticate
@@ -20,6 +21,14 @@ def test_create_prints_only_the_key():
     assert (actor.scope, actor.environment, actor.permissions) == ("platform", "live", frozenset(PERMISSIONS))
     assert result.out.strip() not in result.err
     assert AuditEntry.objects.get().actor_id == COMMAND
+
+
+@pytest.mark.parametrize("scope", ["tenant:a", "partner:p"])
+def test_default_key_of_a_customer_cannot_create_events(scope):
+    key = run(COMMAND, "create", "--scope", scope).out.strip()
+    assert authenticate(key).permissions == set(PERMISSIONS) - {"events:write"}
+    response = Api(key).post("/events", {"type": "order.shipped", "data": {}, "tenant_id": "a"})
+    assert response.json()["details"]["required"] == ["events:write"]
 
 
 def test_create_takes_scope_permissions_environment_name_and_days():

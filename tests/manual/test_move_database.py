@@ -378,7 +378,7 @@ def test_recovery_respects_what_only_the_delivery_database_records(databases, re
 
 
 def test_recovery_waits_for_a_repeated_erasure(databases, receiver, wait):
-    endpoints.create("https://hooks.example.com/platform", ["order.*"])
+    endpoints.create("https://hooks.example.com/platform", ["order.*"], platform=True)
     restore = databases.back_up("default")
     send("acme", using="second")
     kept = send("globex", using="second")

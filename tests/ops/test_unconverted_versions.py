@@ -33,9 +33,11 @@ def convert(event_type, data, source, target):
 
 def test_doctor_reports_endpoints_that_get_new_data_with_an_old_version(configure):
     event_type("user.made", version=2)
-    snapshot, _ = create_endpoint(QUEUE_URL, ["order.*"], payload_mode="snapshot", fields=["n"])
-    pinned, _ = create_endpoint(QUEUE_URL, ["user.*"], api_version="latest")
-    create_endpoint(QUEUE_URL, ["*"])
+    snapshot, _ = create_endpoint(
+        QUEUE_URL, ["order.*"], platform=True, payload_mode="snapshot", fields=["n"]
+    )
+    pinned, _ = create_endpoint(QUEUE_URL, ["user.*"], platform=True, api_version="latest")
+    create_endpoint(QUEUE_URL, ["*"], platform=True)
 
     def reported():
         text = " ".join(finding.message for finding in versions.check_pinned_versions())
@@ -52,7 +54,7 @@ def test_doctor_reports_endpoints_that_get_new_data_with_an_old_version(configur
 
 
 def test_sending_new_data_with_an_old_version_is_logged_once(configure, caplog):
-    create_endpoint(QUEUE_URL, ["*"], format="envelope", payload_mode="snapshot", fields=["n"])
+    create_endpoint(QUEUE_URL, ["*"], platform=True, format="envelope", payload_mode="snapshot", fields=["n"])
     configure(API_VERSION="2027-02-03")
     assert [deliver("order.paid", {"n": 1})["api_version"] for _ in range(2)] == ["2026-10-01"] * 2
     assert caplog.text.count("PAYLOAD_CONVERTER") == 1

@@ -243,7 +243,7 @@ def test_account_without_arguments_gets_the_plain_portal(configure):
     [
         (path("portal/", include(PORTAL)), None, None),
         (path("<int:pk>/portal/", include(PORTAL)), f"{__name__}.fail", None),
-        (path("<int:pk>/api/", include(API)), None, "receives every account's events"),
+        (path("<int:pk>/api/", include(API)), None, None),
         (path("<version>/api/", include(API)), None, None),
         (re_path(r"^(?:eu/)?(?P<org>(a|b)+)/api/", include(API)), f"{__name__}.fail", None),
         (path("<int:pk>/portal/", include(PORTAL)), None, "has arguments (pk), but"),

@@ -78,7 +78,13 @@ class Scenarios:
             "headers": [{"name": "X-Team", "value": Secrets.header}],
         }
         oauth = {"token_url": self.url, "client_id": "id", "client_secret": Secrets.oauth}
-        self.body = {"url": self.url, "events": [], "authentication": {"oauth": oauth}, **self.options}
+        self.body = {
+            "url": self.url,
+            "events": [],
+            "tenant_id": "a",
+            "authentication": {"oauth": oauth},
+            **self.options,
+        }
         actor = operator("command", "tests")
         self.key = create_api_key(actor, scope="platform", permissions=PERMISSIONS).key
         Secrets.api_key = self.key[-43:]

@@ -26,7 +26,7 @@ from .pages import ALREADY_SUBMITTED, render_model_form, render_secret_page, sub
 FIELDS = ("name", "scope", "scope_id", "environment", "permissions", "expires_at")
 MAX_REVOKED_KEYS = 100
 PERMISSION_DESCRIPTIONS = {
-    "events:write": "Send events",
+    "events:write": "Send events, which your own endpoints and listeners also receive",
     "webhooks:read": "View endpoints, events, deliveries and the audit log",
     "webhooks:replay": "View, test, resend, recover and replay",
     "webhooks:secrets": "View, and rotate secrets",

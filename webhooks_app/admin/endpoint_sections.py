@@ -4,7 +4,9 @@ from typing import Final
 
 from django import forms
 
+from ..actions.endpoints.owner import check_platform_choice
 from ..core.text.trimming import trim
+from ..core.validation import InvalidValue
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, Section, Values
 from ..pages.endpoint_form.fields import LinesField, NumberField, SelectField, TextField
@@ -23,6 +25,11 @@ PAYLOADS: Final = {
     "thin": "All fields except personal fields (thin)",
     "fat": "All fields, including the personal fields that this endpoint may receive (fat)",
     "snapshot": "Only the fields listed in “Snapshot fields” (snapshot)",
+}
+_OWNER_ERRORS: Final = {
+    "tenant_id": "Enter a tenant or a partner, or select “All tenants”.",
+    "platform": "“All tenants” cannot be combined with a tenant or partner. Clear this option, or remove the "
+    "tenant and the partner.",
 }
 _POLICY_DEFAULT: Final = {"": "The policy's default"}
 
@@ -53,28 +60,25 @@ class EndpointOwnerSection(OwnerSection):
         """Return the fields."""
         fields = super().get_fields()
         environment = fields.pop("environment")
-        all_tenants = forms.BooleanField(
-            label="All tenants",
+        platform = forms.BooleanField(
+            label="All tenants (platform)",
             required=False,
             help_text="This URL receives the events of every tenant, and events that have no tenant.",
         )
-        return {**fields, "all_tenants": all_tenants, "environment": environment}
+        return {**fields, "platform": platform, "environment": environment}
 
     def validate(self, data: Data) -> None:
         """Require either an owner or the "All tenants" checkbox, and reject the two together."""
         has_owner = bool(data.get("tenant_id") or data.get("partner_id"))
-        if has_owner and data["all_tenants"]:
-            self.form.add_error(
-                "all_tenants",
-                "“All tenants” cannot be combined with a tenant or partner. Clear this option, or remove "
-                "the tenant and the partner.",
-            )
-        elif not has_owner and not data["all_tenants"]:
-            self.form.add_error("tenant_id", "Enter a tenant or a partner, or select “All tenants”.")
+        try:
+            check_platform_choice(self.form.actor, data["platform"], has_owner=has_owner)
+        except InvalidValue as error:
+            self.form.add_error(error.path, _OWNER_ERRORS[error.path])
 
     def apply(self, data: Data, values: Values) -> None:
         """Set the owner and the environment."""
-        values.update({name: data[name] or None for name in self.fields if name != "all_tenants"})
+        values.update({name: data[name] or None for name in self.fields})
+        values["platform"] = data["platform"]
 
 
 class EnabledSection(Section[Endpoint]):

@@ -15,7 +15,6 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..actions.endpoints.references import is_reference
-from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import EXPIRED, update_endpoint
 from ..core.matching.subscriptions import FIFO
 from ..core.states import PENDING
@@ -25,7 +24,7 @@ from ..events import EventRef, emit
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import Delivery, Endpoint
 from ..scrubbing import protect_error_reports
-from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint
+from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint, register_own_endpoint
 
 __all__ = ["METHODS", "answer", "create", "delete", "get", "list_all", "notify"]
 
@@ -232,7 +231,7 @@ def _get_a2a_field(path: str, header_fields: list[str]) -> str:
 
 
 def _register_config(actor: Actor, task_id: str, config_id: str, changes: Json) -> Endpoint:
-    return register_endpoint(
+    return register_own_endpoint(
         actor,
         {
             "events": EVENTS,
@@ -243,7 +242,7 @@ def _register_config(actor: Actor, task_id: str, config_id: str, changes: Json) 
             "policy_overrides": {"breaker": False},  # Circuit breaker probes are not valid A2A notifications.
             **changes,
         },
-    ).endpoint
+    )
 
 
 def _build_resource_name(task_id: str, config_id: str) -> str:

@@ -28,7 +28,6 @@ from ..actions.access.quotas import limit_slow_operation
 from ..actions.access.visible import get_endpoint, require_event_access, visible_deliveries
 from ..actions.endpoints import url_verification
 from ..actions.endpoints.fields import ErrorCollector, clean_identity_ids
-from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.endpoints.update import EXPIRED, confirm_url, update_endpoint
 from ..actions.jobs.recover import catch_up, count_catch_up
@@ -56,7 +55,7 @@ from ..exceptions import (
 from ..models import Endpoint, EndpointState
 from ..runtime.ids import new_lease_token
 from ..scrubbing import protect_error_reports
-from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint
+from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint, register_own_endpoint
 
 __all__ = ["METHODS", "Refusal", "answer", "list_types", "subscribe", "terminate", "unsubscribe"]
 
@@ -386,7 +385,7 @@ def _get_client_prefix(actor: Actor) -> str:
 def _register_subscription(actor: Actor, key: SubscriptionKey, secret: str, expires_at: datetime) -> Endpoint:
     """Register an endpoint that is not yet subscribed to any events."""
     subscription_id = key.id(actor)
-    return register_endpoint(
+    return register_own_endpoint(
         actor,
         {
             "url": key.url,
@@ -402,7 +401,7 @@ def _register_subscription(actor: Actor, key: SubscriptionKey, secret: str, expi
             "policy_overrides": POLICY_OVERRIDES,
             "expires_at": expires_at,
         },
-    ).endpoint
+    )
 
 
 def _update_secret(actor: Actor, endpoint: Endpoint, secret: str) -> None:

@@ -1,7 +1,8 @@
 """Find, create and delete the endpoints that back A2A and MCP subscriptions."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from typing import Any
 
 from django.db.models import QuerySet
 
@@ -9,6 +10,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.visible import visible_endpoints
 from ..actions.endpoints.lifecycle import delete_endpoint
 from ..actions.endpoints.owner import resolve_owner
+from ..actions.endpoints.register import register_endpoint
 from ..exceptions import NotFound
 from ..models import Endpoint
 
@@ -21,6 +23,11 @@ def filter_by_description(actor: Actor, prefix: str) -> QuerySet[Endpoint]:
     """
     endpoints = visible_endpoints(actor).filter(**resolve_owner(actor, None, None))
     return endpoints.filter(description__startswith=prefix).select_related("state").order_by("pk")
+
+
+def register_own_endpoint(actor: Actor, values: Mapping[str, Any]) -> Endpoint:
+    """Create an endpoint in the scope that the project has named in the client's actor."""
+    return register_endpoint(actor, {**values, "platform": actor.scope == "platform"}).endpoint
 
 
 def get_or_create_endpoint(

@@ -29,6 +29,8 @@ _MAX_SAMPLED_ROWS: Final = 5
 _IGNORE_HEADER: Final = "Ignore-URL-Account"
 _MISSING: Final = "is required, because this URL belongs to an account"
 _FOREIGN: Final = "does not belong to the account in this URL"
+_AMBIGUOUS: Final = "is required, because this URL can belong to an account"
+_AMBIGUOUS_FIX: Final = "Set `tenant_id`, or set `partner_id` to act for all of your tenants."
 _FIX: Final = (
     "Set the field for this URL's account. To act for other accounts, or for all that you can access, "
     f"send the header `{_IGNORE_HEADER}: true`."
@@ -42,7 +44,10 @@ def check_owner(request: Request, values: Mapping[str, Any]) -> None:
     """
     partner_id = values.get("partner_id")
     if partner_id is None:
-        check_tenants(request, {"tenant_id": values.get("tenant_id")})
+        tenant_id = values.get("tenant_id")
+        if tenant_id is None and request.auth.scope == "partner" and _has_unexplained_arguments(request):
+            raise InvalidRequest([("tenant_id", _AMBIGUOUS)], fix=_AMBIGUOUS_FIX)
+        check_tenants(request, {"tenant_id": tenant_id})
     elif request.auth.scope == "platform" or request.auth.scope_id == partner_id:
         prefix = _AccountPrefix(request, partner_id=partner_id)
         if prefix.partner_names and not prefix.tenant_names and not prefix.is_of_partner(partner_id):
@@ -80,6 +85,15 @@ def _get_checked_names(request: Request) -> set[str]:
     # A tenant cannot create anything for another account.
     if request.auth.scope == "tenant" or conf.current().URL_ARGUMENTS is None:
         return set()
+    return _get_argument_names(request)
+
+
+def _has_unexplained_arguments(request: Request) -> bool:
+    """Return whether the URL can be a tenant's, and there is no URL_ARGUMENTS function to rule that out."""
+    return conf.current().URL_ARGUMENTS is None and bool(_get_argument_names(request))
+
+
+def _get_argument_names(request: Request) -> set[str]:
     if request.headers.get(_IGNORE_HEADER, "").lower() == "true":
         return set()
     return exclude_versions(routing.get_url_arguments(request))

@@ -10,7 +10,6 @@ from django.utils.regex_helper import normalize
 
 from .. import conf
 from ..conf.routing import API, PORTAL, find_argument_names
-from ..core.prefixes import exclude_versions
 from .messages import build_message
 
 _SUBJECTS: Final = {API: "The REST API", PORTAL: "The portal"}
@@ -28,7 +27,6 @@ def check_prefixes(settings: conf.Settings) -> Iterator[CheckMessage]:
     except Exception:  # Django's own checks report a URLconf that cannot be imported.
         return
     portal_arguments = []
-    api_arguments: set[str] = set()
     for chain in inclusions:
         app_name = str(chain[-1].app_name)
         regex = "".join(resolver.pattern.regex.pattern.removeprefix("^") for resolver in chain)
@@ -41,8 +39,6 @@ def check_prefixes(settings: conf.Settings) -> Iterator[CheckMessage]:
             )
         elif app_name == PORTAL:
             portal_arguments.append(find_argument_names(regex))
-        else:
-            api_arguments |= exclude_versions(find_argument_names(regex))
     if settings.URL_ARGUMENTS is not None:
         return
     if portal_arguments and all(portal_arguments):
@@ -50,14 +46,6 @@ def check_prefixes(settings: conf.Settings) -> Iterator[CheckMessage]:
             "W020",
             f"The portal's URL has arguments ({', '.join(portal_arguments[0])}), but "
             'WEBHOOKS["URL_ARGUMENTS"] is not set. Portal links cannot be created, and emails have no link.',
-            _URL_ARGUMENTS_HINT,
-        )
-    elif api_arguments and settings.ACTOR_RESOLVER is not None:
-        yield build_message(
-            "W020",
-            f"The REST API's URL has arguments ({', '.join(sorted(api_arguments))}), but "
-            'WEBHOOKS["URL_ARGUMENTS"] is not set. If they name an account, an endpoint that staff add there '
-            "without a tenant_id receives every account's events.",
             _URL_ARGUMENTS_HINT,
         )
 

@@ -32,7 +32,7 @@ from ..core.validation import InvalidValue
 from ..destinations.extensions import group_by_key_type
 from ..destinations.network import parse_stored_url
 from ..destinations.policy import get_endpoint_policy
-from ..event_types import match_event_types
+from ..event_types import list_protected_types, match_event_types
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Endpoint, EndpointState
 from .event_lists import shorten_event_list
@@ -171,7 +171,7 @@ class Importer:
             errors.add("url", "is required")
         if "events" not in fields:
             errors.add("event_types", "is required; use * for all types")
-        if not (fields.get("tenant_id") or fields.get("partner_id") or self._options.platform):
+        if not (_has_owner(fields) or self._options.platform):
             errors.add(
                 "tenant",
                 "is required, unless you pass --platform to send every tenant's events to this endpoint",
@@ -214,6 +214,7 @@ class Importer:
     def _create(self, record: Record) -> Outcome:
         fields = record.fields
         overrides = {
+            "platform": self._options.platform and not _has_owner(fields),
             "signing": self._choose_signing(fields),
             "enabled": fields["enabled"] and not record.incomplete_reasons,
         }
@@ -249,7 +250,7 @@ class Importer:
         """Opt in to the personal fields of the endpoint's event types, or warn that they are omitted."""
         paths = [
             f"{definition.name}:{path}"
-            for definition in match_event_types(endpoint.events)
+            for definition in match_event_types(endpoint.events, list_protected_types())
             for path in definition.current_personal
         ]
         if self._options.include_personal_fields:
@@ -316,6 +317,10 @@ def _receives_operational_events(endpoint: Endpoint) -> bool:
 
 def _derive_external_id(url: str) -> str:
     return "url:" + sha256(url.encode(errors="surrogatepass")).hexdigest()[:32]
+
+
+def _has_owner(fields: Mapping[str, Any]) -> bool:
+    return bool(fields.get("tenant_id") or fields.get("partner_id"))
 
 
 def _add_authorization(fields: dict[str, Any], value: str | None) -> None:

@@ -95,7 +95,7 @@ def test_http_secrets_are_resolved_and_cached(mine, receiver):
         ({"tenant": "b/../a"}, "tenants/b=2F=2E=2E=2Fa/live"),
         ({"tenant": "a", "environment": "test"}, "tenants/a/test"),
         ({"partner": "a"}, "partners/a/live"),
-        ({}, "platform/live"),
+        ({"platform": True}, "platform/live"),
     ],
 )
 def test_other_owners_cannot_use_a_secret(receiver, owner, directory):

@@ -97,7 +97,8 @@ def test_messages_verify_and_are_delivered_once_acknowledged():
 )
 def test_options_for_requests_are_rejected(field, value):
     api = make_api()
-    assert set(errors(api.post("/webhooks", {"pull": True, "events": [], field: value}))) == {field}
+    body = {"pull": True, "events": [], "tenant_id": "acme", field: value}
+    assert set(errors(api.post("/webhooks", body))) == {field}
     path = Consumer().path
     body = {field: value}
     response = api.post(f"{path}/rotate-secret", body) if field == "signing" else api.patch(path, body)
@@ -109,7 +110,7 @@ def test_project_must_opt_in(configure):
     configure(PULL_ENDPOINTS=False)
     api = make_api()
     assert "PULL_ENDPOINTS" in errors(api.post("/webhooks", {"pull": True, "events": []}))["pull"]
-    assert set(errors(api.post("/webhooks", {"pull": False, "events": []}))) == {"url"}
+    assert set(errors(api.post("/webhooks", {"pull": False, "events": [], "tenant_id": "acme"}))) == {"url"}
     send(1)
     assert consumer.take() == [1]
 

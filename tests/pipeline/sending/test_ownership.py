@@ -27,7 +27,7 @@ OWNERS = {
     "tenant": {"tenant": "acme"},
     "tenant, by partner": {"tenant": "acme", "actor": partner("north")},
     "partner": {"partner": "north"},
-    "platform": {},
+    "platform": {"platform": True},
 }
 PARTNERS = {"acme": "north", "sibling": "north", "globex": "south", "solo": None}
 TENANTS = [*PARTNERS, None]

@@ -32,9 +32,10 @@ def partner(partner_id: str = "umbrella", **values: Any) -> Actor:
 
 
 def make_endpoint(**values: Any) -> Endpoint:
-    """Register an endpoint, by default for the tenant `acme`."""
+    """Register an endpoint, by default for the tenant `acme`. `tenant_id=None` selects the platform."""
     if "partner_id" not in values:
         values.setdefault("tenant_id", "acme")
+    values["platform"] = values.get("tenant_id") is None and values.get("partner_id") is None
     return register_endpoint(OPERATOR, {"url": URL, "events": ["*"], **values}).endpoint
 
 

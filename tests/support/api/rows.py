@@ -21,6 +21,7 @@ _numbers = count(1)
 def endpoint(tenant_id: str | None = "a", **fields: Any) -> Endpoint:
     """Return a registered endpoint."""
     values = {"url": "https://x.hooks.test/in", "events": ["*"], **fields}
+    values["platform"] = tenant_id is None and values.get("partner_id") is None
     return register_endpoint(OPERATOR, {"tenant_id": tenant_id, **values}).endpoint
 
 

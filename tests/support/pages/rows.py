@@ -17,7 +17,9 @@ _numbers = count(1)
 
 def registered(**values: Any) -> RegistrationResult:
     """Register an endpoint whose URL holds a secret."""
-    return register_endpoint(OPERATOR, {"url": URL, "events": ["*"], "tenant_id": "acme", **values})
+    values = {"url": URL, "events": ["*"], "tenant_id": "acme", **values}
+    values["platform"] = values["tenant_id"] is None and values.get("partner_id") is None
+    return register_endpoint(OPERATOR, values)
 
 
 def endpoint(**values: Any) -> Endpoint:

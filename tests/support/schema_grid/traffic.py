@@ -120,7 +120,7 @@ def register_types():
 
 
 def create_endpoint(name, events, tenant=TENANT, **options):
-    owner = {"tenant": tenant} if tenant else {}
+    owner = {"tenant": tenant} if tenant else {"platform": True}
     return endpoints.create_endpoint(f"https://x.hooks.test/{name}", events, **owner, **options).endpoint
 
 

@@ -47,6 +47,25 @@ def resolve_owner(actor: Actor, tenant_id: str | None, partner_id: str | None) -
     return {"tenant_id": tenant_id, "partner_id": partner_id}
 
 
+def check_platform_choice(actor: Actor, platform: object, *, has_owner: bool) -> None:
+    """Raise InvalidValue unless a new endpoint belongs to the platform exactly if `platform` asks for that.
+
+    A platform endpoint receives the events of every tenant, so it must not result from a forgotten owner.
+    """
+    if not isinstance(platform, bool):
+        raise InvalidValue("platform", "must be true or false")
+    if platform and has_owner:
+        raise InvalidValue("platform", "cannot be combined with a tenant or partner")
+    if platform and actor.scope != "platform":
+        raise InvalidValue("platform", f"requires the platform scope; omit it to act for your {actor.scope}")
+    if not platform and not has_owner and actor.scope == "platform":
+        raise InvalidValue(
+            "tenant_id",
+            "is required, unless you name a partner, or set `platform` to true to send every tenant's events "
+            "to this endpoint",
+        )
+
+
 def get_configuring_partner_id(actor: Actor, tenant_id: str | None) -> str | None:
     """Return the `chosen_by_partner` value for an endpoint that this actor configures.
 

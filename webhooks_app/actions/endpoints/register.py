@@ -32,6 +32,8 @@ from .declarations import CREATION_FIELDS, clean_fields, derive_defaults, get_ba
 from .fields import ErrorCollector, clean_environment
 from .formats import apply_format_history, check_personal_fields
 from .owner import (
+    OwnerFields,
+    check_platform_choice,
     find_duplicate_urls,
     get_configuring_partner_id,
     reserve_external_id,
@@ -75,10 +77,11 @@ def register_endpoint(
     check_limit_and_duplicates: bool = True,
     before_commit: Callable[[Endpoint], None] = lambda endpoint: None,
 ) -> RegistrationResult:
-    """Create an endpoint for a tenant or partner. The default owner is the actor's own scope.
+    """Create an endpoint. If the actor is a tenant or partner, it is the default owner.
 
     Args:
         values: The fields in CREATION_FIELDS, of which `events` and either `url` or `pull` are required.
+            Instead of a tenant or partner, `"platform": True` requests the events of every tenant.
         check_limit_and_duplicates: Whether to enforce MAX_ENDPOINTS and find duplicate URLs. These checks
             scan all of the owner's endpoints, so a bulk import turns them off and runs its own.
         before_commit: Called with the saved endpoint, inside its transaction.
@@ -93,9 +96,11 @@ def register_endpoint(
     """
     require(actor, WEBHOOKS_MANAGE)
     errors = ErrorCollector()
+    values = dict(values)
+    platform = values.pop("platform", False)
     values = _complete_values(values, errors)
     url = values["url"]
-    owner = errors.check(resolve_owner, actor, values["tenant_id"], values["partner_id"])
+    owner = errors.check(_clean_owner, actor, values["tenant_id"], values["partner_id"], platform)
     environment = errors.check(_clean_environment, actor, values["environment"]) or "live"
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
     # `dead_letter_to` must have the same owner, so it cannot be checked if the owner is invalid.
@@ -144,6 +149,13 @@ def register_endpoint(
     return RegistrationResult(endpoint, new_keys, same_url, warnings, pull_token)
 
 
+def _clean_owner(
+    actor: Actor, tenant_id: str | None, partner_id: str | None, platform: object
+) -> OwnerFields:
+    check_platform_choice(actor, platform, has_owner=tenant_id is not None or partner_id is not None)
+    return resolve_owner(actor, tenant_id, partner_id)
+
+
 def _check_destination(
     actor: Actor, values: Mapping[str, Any], columns: Mapping[str, Any], errors: ErrorCollector
 ) -> Target | None:
@@ -160,7 +172,7 @@ def _complete_values(given: Mapping[str, Any], errors: ErrorCollector) -> dict[s
         errors.add(str(name), "is not a field of a new endpoint")
     values = trim_fields({name: given.get(name, rules.default) for name, rules in CREATION_FIELDS.items()})
     values["policy"] = values["policy"] or None
-    return derive_defaults(chat.apply_chat_defaults(values["url"], values))
+    return chat.apply_chat_defaults(values["url"], derive_defaults(values))
 
 
 def _clean_signing(values: Mapping[str, Any], receipts: bool, errors: ErrorCollector) -> _Signing:

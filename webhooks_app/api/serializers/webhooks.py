@@ -256,7 +256,11 @@ class WebhookInput(StrictSerializer):
 
 
 class WebhookCreate(WebhookInput):
-    """A new webhook. If you omit `tenant_id` and `partner_id`, it has the same owner as the API key."""
+    """A new webhook.
+
+    A tenant's or partner's API key is the default owner. A platform key must set `tenant_id`, `partner_id` or
+    `platform`.
+    """
 
     required_fields = ("events",)
     pull = Boolean(
@@ -268,6 +272,10 @@ class WebhookCreate(WebhookInput):
     )
     partner_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The partner that the webhook belongs to."
+    )
+    platform = Boolean(
+        help_text="Set to true, instead of giving an owner, to receive the events of every tenant and those "
+        "without a tenant. Requires the platform scope."
     )
     secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET_PATTERN, help_text=_SIGNING_KEY_HELP)
     signing = Array(
@@ -304,6 +312,7 @@ class WebhookUpdate(WebhookInput):
     unknown_field_hints: ClassVar = {
         "tenant_id": _IMMUTABLE_HINT,
         "partner_id": _IMMUTABLE_HINT,
+        "platform": _IMMUTABLE_HINT,
         "environment": _IMMUTABLE_HINT,
         "pull": _IMMUTABLE_HINT,
         "from": "Can be set only when the webhook is created. To send past events, use POST "

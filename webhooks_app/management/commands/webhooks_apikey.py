@@ -6,7 +6,7 @@ from typing import Any
 from django.core.management.base import CommandError, CommandParser
 from django.utils import timezone
 
-from ...actions.access.actor import PERMISSIONS, SCOPES, operator
+from ...actions.access.actor import EVENTS_WRITE, PERMISSIONS, SCOPES, operator
 from ...actions.access.api_keys import create_api_key, revoke_api_key
 from ...actions.access.visible import visible_api_keys
 from ...core.text.trimming import trim
@@ -15,6 +15,8 @@ from ...models import ApiKey
 from ..base import DatabaseCommand
 
 ACTOR = operator("command", "webhooks_apikey")
+# The events that a key creates reach the platform's endpoints and listeners like the project's own.
+CUSTOMER_PERMISSIONS = tuple(name for name in PERMISSIONS if name != EVENTS_WRITE)
 
 
 class Command(DatabaseCommand):
@@ -33,7 +35,8 @@ class Command(DatabaseCommand):
             action="append",
             dest="permissions",
             metavar="NAME",
-            help=f"A permission to grant. Can be repeated. Default: {' '.join(PERMISSIONS)}",
+            help=f"A permission to grant. Can be repeated. Default: {' '.join(CUSTOMER_PERMISSIONS)}, and "
+            f"{EVENTS_WRITE} for the platform scope.",
         )
         create.add_argument("--environment", type=trim, default="live", help="Either live (default) or test.")
         create.add_argument("--name", type=trim, default="", help="A name that describes the key's purpose.")
@@ -55,11 +58,12 @@ class Command(DatabaseCommand):
         days = options["days"]
         if days is not None and not 1 <= days <= 36_500:
             raise CommandError("--days must be from 1 to 36500")
+        default_permissions = PERMISSIONS if scope == "platform" else CUSTOMER_PERMISSIONS
         created = create_api_key(
             ACTOR,
             scope=scope,
             scope_id=scope_id or None,
-            permissions=options["permissions"] or PERMISSIONS,
+            permissions=options["permissions"] or default_permissions,
             environment=options["environment"],
             name=options["name"],
             expires_at=None if days is None else timezone.now() + timedelta(days=days),

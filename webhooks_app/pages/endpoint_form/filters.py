@@ -114,7 +114,7 @@ class FiltersSection(Section[Endpoint]):
             return None
         if errors := [
             error
-            for name in (*self.fields, "tenant_id", "partner_id", "all_tenants")
+            for name in (*self.fields, "tenant_id", "partner_id", "platform")
             for error in form.errors.get(name, ())
         ]:
             return {"errors": errors}

@@ -26,11 +26,13 @@ class WebhooksAppConfig(AppConfig):
         from .db.mysql.schema import create_tables
         from .pipeline.publisher import register_queue
         from .scrubbing import protect_error_reports
+        from .scrubbing.django_reports import extend_hidden_names
 
         if _may_use_celery():
             from . import tasks  # noqa: F401
         register_queue("inline", _create_inline_queue)
         protect_error_reports()
+        extend_hidden_names()
         routers.install()
         pre_migrate.connect(_check_rollback, sender=self)
         pre_migrate.connect(create_tables, sender=self)

@@ -16,9 +16,10 @@ from tests.conformance.driving import delivery, let_due
 from tests.support.net.servers import reply
 from tests.support.pipeline.fixtures import Clock
 from webhooks_app import endpoints
-from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
+from webhooks_app.actions.endpoints.secrets import ReencryptionResult, reencrypt_secrets
 from webhooks_app.core.chat.urls import detect_chat_format
 from webhooks_app.exceptions import InvalidRequest
+from webhooks_app.models import Endpoint
 
 from .chat_services import SERVICES, TOKEN, certificate, urls
 
@@ -152,11 +153,33 @@ def test_pages_and_exports_hide_the_url(
 
 
 @pytest.mark.parametrize(
-    ("options", "expected"),
-    [({}, "envelope"), ({"format": "raw"}, "raw")],
+    ("options", "formats"),
+    [
+        ({}, ["slack", "discord"]),
+        ({"format": "raw"}, ["raw", "raw"]),
+        ({"format": "envelope"}, ["envelope", "discord"]),
+    ],
 )
-def test_api_clients_with_other_formats_read_the_url_back(urls: Any, options: Any, expected: str):
-    endpoint, _ = endpoints.create(urls["slack"], ["*"], platform=True, **options)
-    assert (endpoint.url, endpoint.format, endpoint.rate_limit) == (urls["slack"], expected, None)
-    endpoint = endpoints.update(endpoint, url=urls["discord"])
-    assert (endpoint.url, endpoint.format) == (urls["discord"], expected)
+def test_url_is_encrypted_with_every_format(
+    urls: Any, consumer: Consumer, emit: Emit, options: Any, formats: list[str]
+):
+    created, _ = endpoints.create(urls["slack"], ["*"], "acme", **options)
+    assert created.rate_limit == (None if options else {"per_second": 1, "burst": 4})
+    emit()
+    assert TOKEN not in dump_database()
+    updated = endpoints.update(created, url=urls["discord"])
+    emit()
+    assert TOKEN not in dump_database()
+    assert [created.format, updated.format] == formats
+    assert [TOKEN in request.line for request in consumer.requests] == [True, True]
+
+
+def test_reseal_encrypts_a_url_that_is_stored_in_clear(urls: Any, consumer: Consumer, emit: Emit):
+    endpoints.create(urls["slack"], ["*"], "acme", format="raw")
+    Endpoint.objects.update(url=urls["slack"], sealed_url=None)
+    emit()
+    assert dump_database().count(TOKEN) == 2
+    assert reencrypt_secrets() == ReencryptionResult(done=1, remaining=0, failed=0)
+    emit()
+    assert TOKEN not in dump_database()
+    assert [TOKEN in request.line for request in consumer.requests] == [True, True]

@@ -67,6 +67,7 @@ def run_command(consumer: Consumer, authority: Authority, tmp_path: Path) -> Cal
     env = {"PATH": os.environ["PATH"], "CURL_HOME": str(tmp_path), "WEBHOOK_HEADER_AUTHORIZATION": TOKEN}
 
     def run(page: str) -> Request:
+        env["WEBHOOK_URL"] = Endpoint.objects.get().url
         (command,) = re.findall(r'(?s)id="curl-command">(.*?)</pre>', page)
         count = len(consumer.requests)
         subprocess.run(["/bin/sh"], input=html.unescape(command).encode(), env=env, check=True, timeout=60)
@@ -89,7 +90,9 @@ def test_curl_command_passes_verification(
     (sent,) = consumer.requests
     Attempt.objects.update(duration_ms=5_000)  # The timestamp must not be derived from the duration.
     for username in ("jo@acme", "jo@acme!", "admin"):
-        copy = run_command(open_page(username))
+        page = open_page(username)
+        assert ("code=1" in page) == (username != "jo@acme!")
+        copy = run_command(page)
         assert Webhook(SECRET).verify(copy.body, copy.headers)["data"] == {"text": text}
         assert (copy.line, copy.body) == (sent.line, sent.body)
         for name in ("content-type", "x-team", "authorization", "webhook-id"):

@@ -12,11 +12,13 @@ from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts
 from tests.conformance.failures import KINDS, FailureTrigger
 from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
 from tests.support.stored_data import lines, tables
-from webhooks_app import signals
+from webhooks_app import endpoints, signals
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable
+from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Attempt, Endpoint, Event
 
 Emit = Callable[..., str]
@@ -133,3 +135,24 @@ def test_exceptions_of_the_client_library_are_not_kept(
     assert (attempt.error, attempt.detail) == ("dns", "failed")
     for text in (lines(caplog.records), *tables(without=OWN_VIEWS).values()):
         assert QUERY not in text
+
+
+@pytest.mark.parametrize("permission", ["webhooks:read", "webhooks:secrets", "webhooks:manage"])
+def test_only_a_manager_reads_the_query(registered: Endpoint, permission: str):
+    key = create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=[permission]).key
+    client = Client(HTTP_AUTHORIZATION=f"Bearer {key}")
+    masked = registered.url.partition("?")[0] + "?********"
+    expected = registered.url if permission == "webhooks:manage" else masked
+    assert client.get(f"/webhooks/v1/webhooks/{registered.public_id}").json()["url"] == expected
+    assert client.get("/webhooks/v1/webhooks").json()["data"][0]["url"] == expected
+    with pytest.raises(InvalidRequest, match="has a masked query string"):
+        endpoints.update(registered, url=masked)
+
+
+def test_echoed_query_is_not_stored(registered: Endpoint, emit: Emit, consumer: Consumer):
+    target = f"/in/?token={QUERY.decode()}"
+    consumer.answer(reply("301 Moved", f"See {target}".encode(), f"Location: {target}"))
+    emit()
+    attempt = Attempt.objects.get()
+    assert bytes(attempt.reply_body) == b"See /in/?********"
+    assert ["Location", "/in/?********"] in attempt.reply_headers

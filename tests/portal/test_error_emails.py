@@ -1,8 +1,9 @@
-"""Django's error emails do not contain the portal's cookies."""
+"""Django's error emails contain neither the portal's cookies nor the proxy's password."""
 
 import re
 
 import pytest
+from django.apps import apps
 from django.db import OperationalError
 from django.http import HttpResponse
 from django.test import Client
@@ -68,3 +69,9 @@ def test_email_has_no_session(settings, client, monkeypatch, caplog, source, has
         assert not [value for value in hidden if value in text]
         assert ("three-apples" in text) is not has_own_filter
     assert client.get(home).status_code == 200
+
+
+def test_proxy_password_is_hidden_outside_requests_too(configure):
+    configure(PROXY_URL="http://shop:hunter2@proxy.example.com:3128")
+    apps.get_app_config("webhooks_app").ready()
+    assert "hunter2" not in str(get_default_exception_reporter_filter().get_safe_settings())

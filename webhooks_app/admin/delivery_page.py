@@ -10,7 +10,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 
 from .. import conf
-from ..actions.access.actor import find_missing_permissions
+from ..actions.access.actor import find_missing_permissions, may_read_query_strings
 from ..actions.access.visible import find_unreadable_responses
 from ..core.errors.causes import get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
@@ -52,7 +52,12 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
     request_display = None
     if may_read and hasattr(delivery, "endpoint"):
-        request_display = RequestDisplay(delivery.endpoint, delivery, show_settings=endpoint is not None)
+        request_display = RequestDisplay(
+            delivery.endpoint,
+            delivery,
+            show_settings=endpoint is not None,
+            show_query=may_read_query_strings(actor),
+        )
     url = delivery.endpoint.url if hasattr(delivery, "endpoint") else ""
     explainer = FailureExplainer()
     advisor = SignatureAdvisor(alias, [row.endpoint for row in attempts[:1]])

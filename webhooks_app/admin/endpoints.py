@@ -7,13 +7,14 @@ from typing import Any
 from django import forms
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
-from django.db.models import Case, Count, Q, QuerySet, When
+from django.db.models import Case, Count, F, Q, QuerySet, TextField, Value, When
+from django.db.models.functions import Left, StrIndex
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.urls import path
 from django.urls.resolvers import URLPattern
 
-from ..actions.access.actor import Actor
+from ..actions.access.actor import Actor, may_read_query_strings
 from ..actions.deliveries.attempt import send_test
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
 from ..actions.endpoints.register import RegistrationResult, register_endpoint
@@ -74,6 +75,11 @@ MAX_TESTED_ENDPOINTS = 5
 
 _NOT_DELETED = Q(deleted_at__isnull=True)
 _ACTIVE = _NOT_DELETED & ACTIVE
+_URL_WITHOUT_QUERY = Case(
+    When(kind="https", url__contains="?", then=Left("url", StrIndex("url", Value("?")))),
+    default="url",
+    output_field=TextField(),
+)
 
 
 class StatusFilter(ConditionFilter):
@@ -170,13 +176,22 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Order failing endpoints first, then newest first."""
         return (Case(When(_ACTIVE & FAILING, then=0), default=1), "-pk")
 
-    def search(self, queryset: QuerySet[Endpoint], term: str) -> QuerySet[Endpoint]:
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
+    ) -> tuple[QuerySet[Any], bool]:
+        """Search only the part of a URL that the user may read, or the results would reveal the rest."""
+        visible_url = F("url") if may_read_query_strings(staff_actor(request)) else _URL_WITHOUT_QUERY
+        return super().get_search_results(request, queryset.alias(visible_url=visible_url), search_term)
+
+    def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Endpoint]:
         """Search by endpoint ID, tenant, partner, URL or description."""
         if parse_id("whk", term) is not None:
             return queryset.filter(public_id=term)
         matches_tenant_name = Q(tenant_id__in=find_tenants(queryset.db, term, MAX_MATCHED_TENANTS))
         matches_owner = matches_tenant_name | Q(tenant_id__iexact=term) | Q(partner_id__iexact=term)
-        return queryset.filter(matches_owner | Q(url__icontains=term) | Q(description__icontains=term))
+        return queryset.filter(
+            matches_owner | Q(visible_url__icontains=term) | Q(description__icontains=term)
+        )
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add the status of each listed endpoint to the changelist."""

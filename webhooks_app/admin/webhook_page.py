@@ -11,7 +11,7 @@ from django.utils.http import urlencode
 from django.utils.timezone import get_current_timezone_name, localtime
 
 from .. import conf
-from ..actions.access.actor import Actor, find_missing_permissions
+from ..actions.access.actor import Actor, find_missing_permissions, may_read_query_strings
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import FixedBy
 from ..core.text.readable import make_readable
@@ -50,14 +50,14 @@ def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str)
 def _describe_heading(context: RequestContext, account: Account, tab: str) -> dict[str, Any]:
     endpoint = account.endpoint
     owner, name = texts.get_endpoint_names(endpoint)
+    actor = staff_actor(context["request"])
     return {
         "endpoint": endpoint,
+        "may_read_query_strings": may_read_query_strings(actor),
         "owner": owner,
         "name": name,
         **get_page_status(account)._asdict(),
-        "tabs": _build_tabs(
-            display.current_site(context["request"]), staff_actor(context["request"]), endpoint
-        ),
+        "tabs": _build_tabs(display.current_site(context["request"]), actor, endpoint),
         "tab": tab,
     }
 

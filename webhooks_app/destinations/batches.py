@@ -23,6 +23,7 @@ from ..net.local_faults import reject_green_sockets
 from ..net.responses import Failure, classify_network_error, raise_local_fault
 from ..net.sockets import Budget
 from ..net.streams import build_budget
+from ..scrubbing import unrecorded
 from . import arrays, https, signing, stored_signatures
 from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .broker import Broker, Place, Record, parse_path_and_query, refused
@@ -205,7 +206,8 @@ def _send_batch(
     results, default_result = dict[int, AttemptResult](), refused("invalid_response", "unsettled")
     try:
         try:
-            broker.send(place, records, results, budget)
+            with unrecorded():
+                broker.send(place, records, results, budget)
         except Exception as error:
             raise_local_fault(error, budget)
             raise

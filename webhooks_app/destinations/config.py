@@ -247,8 +247,8 @@ def _build_config(endpoint: _AnyEndpoint, secrets: list[_SecretRow]) -> Endpoint
         )
         if endpoint.authentication:
             credentials = decrypt_authentication(endpoint.public_id, endpoint.authentication)
-        # `sealed_url` is the encrypted real URL. It is ignored unless `url` is masked, because an earlier
-        # release can change `url` without clearing `sealed_url`.
+        # `sealed_url` is the encrypted real URL. It is ignored unless `url` is masked, because a stored
+        # row can have a new `url` beside an outdated `sealed_url`.
         if endpoint.sealed_url and is_masked(endpoint.url):
             url = decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
             credentials["secret_url"] = request_confirmation(url)

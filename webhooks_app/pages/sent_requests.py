@@ -31,6 +31,7 @@ from ..core.formats import Content, add_attributes
 from ..core.formats.traits import get_traits
 from ..core.http.curl_command import format_curl_command
 from ..core.http.headers import is_secret
+from ..core.http.queries import MASK, mask_query
 from ..core.http.request_summary import RequestSummary, parse_summary
 from ..core.matching.ownership import belongs_to_owner
 from ..core.signing import SigningError
@@ -49,7 +50,6 @@ from ..pipeline.events.payloads import read_payloads
 from ..pipeline.work import Payload
 from . import texts
 
-MASK: Final = "********"
 _CHANGED_BODY_NOTE: Final = gettext_lazy(
     "The payload rules have changed. This is the body that would be sent now."
 )
@@ -80,11 +80,22 @@ class RequestDisplay:
     """Shows the requests of a delivery, or the test requests of an endpoint if `delivery` is None.
 
     The caller must check that the user may read the event. If `show_settings` is false, the URL's path and
-    the values of all custom headers are hidden.
+    the values of all custom headers are hidden. A curl command contains the URL's query string only with
+    `show_query`.
     """
 
-    def __init__(self, endpoint: Endpoint, delivery: Delivery | None, *, show_settings: bool = True) -> None:
-        self._endpoint, self._delivery, self._show_settings = endpoint, delivery, show_settings
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        delivery: Delivery | None,
+        *,
+        show_settings: bool = True,
+        show_query: bool = False,
+    ) -> None:
+        self._endpoint = endpoint
+        self._delivery = delivery
+        self._show_settings = show_settings
+        self._show_query = show_query
         self._config = load_config(conf.current().DATABASE, endpoint)
         self._content = (
             _render_contents(endpoint, self._config, [delivery], with_cancelled=True)[0] if delivery else None
@@ -256,7 +267,8 @@ class RequestDisplay:
         )
         headers = self._list_headers(replace(message, traceparent=None), signatures, custom_headers)
         # `sealed_url` holds an encrypted URL. Such a URL is a credential, so the command must not contain it.
-        url = None if self._endpoint.sealed_url else self._endpoint.url
+        is_hidden = self._endpoint.sealed_url or ("?" in self._endpoint.url and not self._show_query)
+        url = None if is_hidden else self._endpoint.url
         return format_curl_command(self._config.method, url, headers, message.content.body)
 
     def _is_unedited_since(self, attempt: Attempt) -> bool:
@@ -276,8 +288,7 @@ class RequestDisplay:
         if not self._is_unedited_since(attempt):
             return attempt.url
         # Use the endpoint's URL, because the attempt stores only the start of a long URL.
-        url, _, query = self._endpoint.url.partition("?")
-        return f"{url}?{MASK}" if query else url
+        return mask_query(self._endpoint.url)
 
     def _build_message(self, attempt: Attempt, summary: RequestSummary) -> Message:
         message_id = attempt.event_id

@@ -17,7 +17,7 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from .. import conf
-from ..actions.access.actor import WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor
+from ..actions.access.actor import WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor, may_read_query_strings
 from ..actions.access.visible import (
     MAX_MERGED_OWNERS,
     find_unreadable_responses,
@@ -279,10 +279,8 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     for attempt in attempts:
         # This avoids a query for each attempt.
         attempt.endpoint = delivery.endpoint
-    unreadable_attempt_ids, request_display = (
-        find_unreadable_responses(actor, attempts),
-        RequestDisplay(delivery.endpoint, delivery),
-    )
+    unreadable_attempt_ids = find_unreadable_responses(actor, attempts)
+    request_display = RequestDisplay(delivery.endpoint, delivery, show_query=may_read_query_strings(actor))
     url = delivery.endpoint.url
     explainer = FailureExplainer()
     advisor = SignatureAdvisor(conf.current().DATABASE, [delivery.endpoint])

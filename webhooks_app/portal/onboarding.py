@@ -9,7 +9,14 @@ from django.shortcuts import redirect
 from django.utils.html import format_html
 from django.utils.translation import gettext
 
-from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor, require
+from ..actions.access.actor import (
+    WEBHOOKS_MANAGE,
+    WEBHOOKS_REPLAY,
+    WEBHOOKS_SECRETS,
+    Actor,
+    may_read_query_strings,
+    require,
+)
 from ..actions.access.quotas import validate_url
 from ..actions.access.visible import find_unreadable_responses, get_attempt, get_endpoint
 from ..actions.deliveries.attempt import TEST_EVENT_TYPE
@@ -28,6 +35,7 @@ from ..pages import texts
 from ..pages.attempts import describe_attempt, extract_response_message
 from ..pages.consumers import build_consumer_context
 from ..pages.readiness import get_page_status, is_ready
+from ..pages.sent_requests import RequestDisplay
 from ..pages.submissions import FIELD_NAME, AlreadySubmitted, create_token
 from ..pages.verification import build_samples
 from ..pages.webhook import get_waiting_reason
@@ -163,7 +171,10 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
     # A signature test sends a request with a deliberately invalid (forged) signature.
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0
     may_sign = actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
-    details = describe_attempt(attempt, "Your", may_read=may_read, url=endpoint.url, may_sign=may_sign)
+    display = RequestDisplay(endpoint, attempt.delivery, show_query=may_read_query_strings(actor))
+    details = describe_attempt(
+        attempt, "Your", may_read=may_read, url=endpoint.url, request_display=display, may_sign=may_sign
+    )
     return render(
         request,
         "signature_test_result" if is_forged else "test_result",

@@ -28,9 +28,11 @@ from ..actions.access.actor import (
     WEBHOOKS_REPLAY,
     WEBHOOKS_SECRETS,
     Actor,
+    may_read_query_strings,
     require,
 )
 from ..actions.access.callers import count_requests, resolve_actor
+from ..actions.access.staff import has_tenant_staff
 from ..conf.routing import get_url_arguments, reverse_url, use_url_language
 from ..core.text.readable import make_readable
 from ..db.tenancy import find_retention_days, is_tenancy_backend_error, load_tenant_names
@@ -224,7 +226,8 @@ def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpRespo
             f'WEBHOOKS["ACTOR_RESOLVER"] returned {"a platform actor" if actor else "None"} for this user. '
             'The portal requires an Actor with the scope "tenant" or "partner".'
         )
-    show_hint = settings.DEBUG or getattr(getattr(request, "user", None), "is_staff", False)
+    is_staff = getattr(getattr(request, "user", None), "is_staff", False)
+    show_hint = settings.DEBUG or (is_staff and not has_tenant_staff())
     return render(request, "error", status=403, message=message, fix=hint if show_hint else fix)
 
 
@@ -432,6 +435,7 @@ def _get_permission_flags(actor: Actor) -> dict[str, bool]:
     return {
         "may_manage": actor.may(WEBHOOKS_MANAGE),
         "may_replay": actor.may(WEBHOOKS_REPLAY),
+        "may_read_query_strings": may_read_query_strings(actor),
         "may_read_responses": may_read_responses(actor),
         "may_rotate": actor.may(WEBHOOKS_SECRETS),
     }

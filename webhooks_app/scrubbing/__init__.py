@@ -1,21 +1,21 @@
-"""Keep secrets out of the reports that the Sentry SDK sends, and out of Django's (see `cookies`).
+"""Keep secrets out of the reports that the Sentry SDK sends, and out of Django's (see `django_reports`).
 
 Sentry ignores Django's ``sensitive_variables``. Masking ``repr()`` is not enough either, because secrets pass
 through Django, DRF and HTTP libraries as plain strings. The app therefore filters the finished reports.
 
-Nothing here imports the SDK unless the project has already imported it.
+Nothing here imports the SDK or OpenTelemetry unless the project has already imported it.
 """
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
 from django.core.signals import request_started
 
-from .cookies import hide_portal_cookies
+from .django_reports import extend_hidden_names
 
 
 def protect_error_reports() -> None:
@@ -30,15 +30,20 @@ def protect_error_reports() -> None:
 
 @contextmanager
 def unrecorded() -> Iterator[None]:
-    """Keep Sentry from recording the breadcrumbs and spans of a block.
+    """Keep Sentry and the instrumentations of OpenTelemetry from recording the calls of a block.
 
-    Use this around an HTTP request whose URL can contain a token.
+    Use this around a request to an endpoint or an operator's URL, whose path and query can contain a token.
     """
-    if "sentry_sdk" not in sys.modules or not _register():
-        yield
-        return
-    scopes = sys.modules["sentry_sdk.scope"]
-    with scopes.use_isolation_scope(scopes.Scope()), scopes.use_scope(scopes.Scope()):
+    with ExitStack() as stack:
+        if "sentry_sdk" in sys.modules and _register():
+            scopes = sys.modules["sentry_sdk.scope"]
+            stack.enter_context(scopes.use_isolation_scope(scopes.Scope()))
+            stack.enter_context(scopes.use_scope(scopes.Scope()))
+        if "opentelemetry.context" in sys.modules:
+            from opentelemetry import context
+
+            token = context.attach(context.set_value("suppress_instrumentation", True))
+            stack.callback(context.detach, token)
         yield
 
 
@@ -101,4 +106,4 @@ def _on_request_started(**kwargs: Any) -> None:
 
 
 request_started.connect(_on_request_started)
-request_started.connect(hide_portal_cookies)
+request_started.connect(extend_hidden_names)

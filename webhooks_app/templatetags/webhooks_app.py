@@ -18,6 +18,7 @@ from django.utils.translation import gettext
 
 from ..conf.routing import reverse_url
 from ..core.errors.causes import explain_failure
+from ..core.http.queries import mask_query
 from ..core.monitoring.histogram import round_estimate
 from ..core.states import AttemptResult
 from ..core.text.readable import make_readable
@@ -326,6 +327,12 @@ def failure_message(code: str) -> str:
     """Return a readable description of an error code."""
     cause = explain_failure(AttemptResult(error=code), possessive="Their")
     return cause.message if cause else ""
+
+
+@register.filter
+def visible_url(endpoint: Endpoint, may_read_query_strings: bool) -> str:
+    """Return an endpoint's URL, with a masked query string unless the user may read that."""
+    return escape_unprintable(endpoint.url if may_read_query_strings else mask_query(endpoint.url))
 
 
 @register.filter

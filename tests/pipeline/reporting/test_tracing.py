@@ -9,6 +9,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 from opentelemetry import baggage, context, trace
+from opentelemetry.instrumentation.urllib3 import URLLib3Instrumentor
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -21,13 +22,14 @@ from tests.support.pipeline.driving import committed, committed_in_both, run_pip
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.pipeline.receiver import Receiver, headers_of, reply
+from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.destinations import memory
 from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidEvent
-from webhooks_app.models import Attempt, Delivery, OutboxEntry
+from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.reporting.spans import _tracer
 from webhooks_app.worker import inline
@@ -98,7 +100,7 @@ def test_the_receiver_gets_the_trace_of_the_request_that_emitted(
     assert dict(attempt.attributes or {}) == {
         "http.request.method": "POST",
         "http.response.status_code": 200,
-        "url.full": endpoint.url.partition("?")[0],
+        "url.full": f"http://hooks.customer.com:{server.port}",
         "server.address": "hooks.customer.com",
         "server.port": server.port,
         "webhook.id": endpoint.public_id,
@@ -274,3 +276,22 @@ def test_every_failed_attempt_stores_its_trace_id(spans: Spans, receiver: Receiv
     assert [each.trace_id for each in Attempt.objects.all()] == [
         f"{emitted.get_span_context().trace_id:032x}"
     ] * 5
+
+
+@pytest.mark.parametrize("is_tracing", [False, True])
+def test_no_span_has_the_path_of_an_endpoint(
+    db: None, spans: Spans, serve: Callable[..., Server], configure: Callable[..., None], is_tracing: bool
+):
+    server = serve(answers(OK))
+    endpoint = endpoint_at(server)
+    Endpoint.objects.update(url=f"{endpoint.url}/s3cr3t?token=s3cr3t")
+    configure(TRACING=is_tracing, TRANSPORT="requests")
+    URLLib3Instrumentor().instrument()
+    try:
+        emit_for(endpoint, 1)
+        inline.run()
+        send_test(OPERATOR, endpoint)
+    finally:
+        URLLib3Instrumentor().uninstrument()
+    assert [b"s3cr3t" in head for head, _ in server.requests] == [True, True]
+    assert "s3cr3t" not in "".join(span.to_json() for span in EXPORTER.get_finished_spans())

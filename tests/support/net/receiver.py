@@ -193,7 +193,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(reply.body)
 
-    do_PUT = do_PATCH = do_POST
+    do_GET = do_PUT = do_PATCH = do_POST
 
     def log_message(self, format: str, *args: object) -> None:
         """Suppress request logging."""

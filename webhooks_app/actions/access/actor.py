@@ -178,6 +178,11 @@ def find_missing_permissions(actor: Actor, names: Collection[str]) -> list[str]:
     )
 
 
+def may_read_query_strings(actor: Actor) -> bool:
+    """Return whether the actor may see the query string of an endpoint's URL, which can hold a token."""
+    return actor.may(WEBHOOKS_MANAGE) and not find_missing_permissions(actor, {"change_endpoint"})
+
+
 def require_django_permissions(actor: Actor, names: Collection[str]) -> None:
     """Raise PermissionDenied if a staff actor lacks any of these Django permissions."""
     if missing := find_missing_permissions(actor, names):

@@ -13,6 +13,7 @@ from ...core.chat.limits import DEFAULT_RATES, find_limited_service, is_default_
 from ...core.chat.responses import find_chat_target
 from ...core.chat.urls import detect_chat_format, is_masked, is_secret_url, mask_url
 from ...core.formats.chat import CHAT_FORMATS
+from ...core.http.queries import MASK
 from ...core.retries.rate import parse_rate
 from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
@@ -85,7 +86,7 @@ def is_current_url(endpoint: Endpoint, url: object) -> bool:
 
 
 def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return validated `changes` with the format that a chat endpoint's new URL needs.
+    """Return validated `changes` with the format that a chat service's URL needs.
 
     If `changes` contains the endpoint's current secret URL, the URL is replaced with its masked form. It then
     equals `endpoint.url` and does not count as a change.
@@ -93,26 +94,31 @@ def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mappin
     url = changes["url"]
     if is_current_url(endpoint, url):
         return {**changes, "url": endpoint.url}
-    chat_format = detect_chat_format(url)
-    return {"format": chat_format, **changes} if chat_format and endpoint.format in CHAT_FORMATS else changes
+    chat_format = choose_chat_format(url, endpoint.format)
+    return {"format": chat_format, **changes} if chat_format else changes
 
 
-def build_url_columns(
-    public_id: str, url: str, format_name: str, *, was_secret: bool = False
-) -> dict[str, Any]:
+def choose_chat_format(url: str, previous_format: str | None = None) -> str | None:
+    """Return the format that a new URL selects if the caller names none, or None to keep the usual one."""
+    # A flow's URL need not lead to Teams, so it replaces only a chat format. Nothing replaces "raw".
+    is_chat = previous_format in CHAT_FORMATS or (is_secret_url(url) and previous_format != "raw")
+    return detect_chat_format(url) if is_chat else None
+
+
+def build_url_columns(public_id: str, url: str, format_name: str) -> dict[str, Any]:
     """Return the columns that store a validated URL. Raise InvalidRequest if it is a masked URL.
 
-    A URL is encrypted if its format has secret URLs. A chat service's URL is also encrypted if the endpoint's
-    previous URL was secret (`was_secret`). Otherwise, even a chat service's URL is stored as plain text,
-    because API clients that use other formats expect to read their URL back.
+    A URL is encrypted if it is a chat service's credential, or if its format has secret URLs.
     """
+    if url.endswith(f"?{MASK}"):
+        raise InvalidRequest([("url", "has a masked query string; send the complete URL")])
     if is_masked(url):
         raise InvalidRequest(
             [("url", translatable("is masked; paste the complete URL from your chat service"))]
         )
     body_format = get_formats().get(format_name)
     has_secret_url = body_format is not None and body_format.has_secret_url and url.lower().startswith("http")
-    if has_secret_url or (was_secret and is_secret_url(url)):
+    if has_secret_url or is_secret_url(url):
         return {"url": mask_url(url), "sealed_url": encrypt_credential(public_id, "url", url)}
     return {"url": url, "sealed_url": None}
 

@@ -21,6 +21,7 @@ from ...destinations.kinds import HTTPS, get_destination_type, uses_key_file
 from ...models import Endpoint
 from . import fields, formats
 from .authentication import clean_authentication, normalize_key_file
+from .chat import choose_chat_format
 from .fields import ErrorCollector
 from .headers import clean_headers, get_header_names
 from .owner import clean_dead_letter_to
@@ -66,8 +67,10 @@ def get_base_policy(values: Values) -> Policy:
 
 
 def _derive_format(values: Values) -> str:
-    is_broker = isinstance(values["url"], str) and get_destination_type(values["url"]) != HTTPS
-    return "cloudevents" if is_broker else get_base_policy(values).default_format
+    url = values["url"] if isinstance(values["url"], str) else ""
+    if url and get_destination_type(url) != HTTPS:
+        return "cloudevents"
+    return choose_chat_format(url) or get_base_policy(values).default_format
 
 
 def _clean_authentication(endpoint: Endpoint, value: object) -> dict[str, Any] | None:

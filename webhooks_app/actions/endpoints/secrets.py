@@ -14,18 +14,20 @@ from django.db import transaction
 from django.db.models import F, Q
 
 from ... import conf
+from ...core.chat.urls import is_masked, is_secret_url
 from ...core.secrets.encryption import VERSION, EncryptionError
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...destinations import encryption
 from ...destinations.extensions import group_by_key_type
+from ...destinations.kinds import HTTPS
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointSecret, TopicSubscription
 from ..access import audit
 from ..access.actor import WEBHOOKS_SECRETS, Actor, operator, require
 from ..access.audit import locked_endpoint
 from ..access.visible import require_event_access
-from . import advice, authentication, keys
+from . import advice, authentication, chat, keys
 from .change import change_endpoint
 from .fields import ErrorCollector
 from .headers import build_secret_header, is_secret_header
@@ -212,6 +214,9 @@ def _find_outdated(alias: str, key_id: str) -> Iterator[Callable[[], bool]]:
     )
     for public_id, encrypted in list(url_endpoints.values_list("public_id", "sealed_url")):
         yield partial(_reencrypt_url, alias, public_id, encrypted or "")
+    plain_urls = Endpoint.objects.using(alias).filter(kind=HTTPS).order_by("pk").values_list("pk", "url")
+    for pk in [pk for pk, url in plain_urls.iterator() if _is_plain_secret(url)]:
+        yield partial(_encrypt_url, alias, pk)
     subscriptions = TopicSubscription.objects.using(alias).filter(authentication__isnull=False).order_by("pk")
     for pk, credentials in list(subscriptions.values_list("pk", "authentication")):
         if any(_is_outdated(each, current_prefix) for each in _get_encrypted_parts(credentials)):
@@ -266,6 +271,25 @@ def _reencrypt_url(alias: str, public_id: str, encrypted: str) -> bool:
             sealed_url=encryption.encrypt_credential(public_id, "url", url), revision=F("revision") + 1
         )
     )
+
+
+def _is_plain_secret(url: str) -> bool:
+    return is_secret_url(url) and not is_masked(url)
+
+
+def _encrypt_url(alias: str, pk: int) -> bool:
+    rows = Endpoint.objects.using(alias).filter(pk=pk)
+    endpoint = rows.first()
+    if endpoint is None or not _is_plain_secret(url := endpoint.url):
+        return False
+    columns = chat.build_url_columns(endpoint.public_id, url, endpoint.format)
+    endpoint.url = columns["url"]
+    endpoint.sealed_url = columns["sealed_url"]
+    # The first pass lets an interrupted run resume. The second finds the attempts that were made meanwhile.
+    chat.mask_attempt_urls(endpoint, url)
+    is_encrypted = bool(rows.filter(url=url).update(**columns, revision=F("revision") + 1))
+    chat.mask_attempt_urls(endpoint, url)
+    return is_encrypted
 
 
 def _reencrypt_topic(alias: str, pk: int) -> bool:

@@ -389,9 +389,7 @@ def _apply_changes(
         )
     if url_change is not None or ("format" in columns and not endpoint.sealed_url):
         url, format_name = columns.get("url", endpoint.url), columns.get("format", endpoint.format)
-        columns |= chat.build_url_columns(
-            endpoint.public_id, url, format_name, was_secret=bool(endpoint.sealed_url)
-        )
+        columns |= chat.build_url_columns(endpoint.public_id, url, format_name)
     if columns:
         change_endpoint(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)

@@ -66,6 +66,6 @@ class PortalLink(serializers.Serializer):
         """Return the stored fields, and the `link` from the context. The link itself is never stored."""
         return {
             "id": row.public_id,
-            **self.context,
+            **{name: value for name, value in self.context.items() if name in self.fields},
             "expires_at": self.fields["expires_at"].to_representation(row.expires_at),
         }

@@ -8,6 +8,7 @@ from typing import Any
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
+from ...actions.access.actor import may_read_query_strings
 from ...actions.endpoints import authentication
 from ...actions.endpoints.fields import (
     ENVIRONMENTS,
@@ -16,6 +17,7 @@ from ...actions.endpoints.fields import (
 from ...actions.endpoints.formats import PAYLOAD_MODES
 from ...actions.endpoints.headers import redact_headers
 from ...actions.endpoints.keys import get_current_schemes
+from ...core.http.queries import mask_query
 from ...core.json.stored_json import read_object
 from ...destinations.extensions import get_formats, get_schemes
 from ...event_types import match_event_types
@@ -27,6 +29,15 @@ from .fields import (
     TextOrNull,
     Timestamp,
 )
+
+
+class VisibleUrl(serializers.CharField):
+    """An endpoint's URL, with a masked query string unless the context has an `actor` that may read it."""
+
+    def to_representation(self, value: str) -> str:
+        """Return the URL that the caller may see."""
+        actor = self.context.get("actor")
+        return value if actor and may_read_query_strings(actor) else mask_query(value)
 
 
 class HeaderShown(serializers.Serializer):
@@ -65,8 +76,10 @@ class Webhook(serializers.Serializer):
     scope = serializers.ChoiceField(choices=["tenant", "partner", "platform"])
     tenant_id = serializers.CharField(allow_null=True)
     partner_id = serializers.CharField(allow_null=True)
-    url = serializers.CharField(
-        help_text="The URL. A chat service's URL is masked. Empty for a pull endpoint.", allow_blank=True
+    url = VisibleUrl(
+        help_text="The URL. A chat service's URL is masked, and so is a query string unless the caller has "
+        "`webhooks:manage`. Empty for a pull endpoint.",
+        allow_blank=True,
     )
     kind = serializers.CharField(help_text="`https`, `pull`, or the kind of broker that the URL names.")
     pull = serializers.BooleanField(required=False, help_text="Whether consumers pull the events.")
@@ -214,6 +227,7 @@ class WebhookUpdated(Webhook):
         additional_fields = {
             name: None if value is None else self.fields[name].to_representation(value)
             for name, value in self.context.items()
+            if name in self.fields
         }
         return {**super().to_representation(endpoint), **additional_fields}
 

@@ -208,11 +208,12 @@ class ApiViewSet(BaseView, GenericViewSet):
         """Return a successful response, rendering `value` with the operation's serializer."""
         if self.operation.response is None:
             return Response(status=self.operation.status)
-        data = self.operation.response(value, context=context).data
+        data = self.operation.response(value, context={"actor": self.actor, **context}).data
         return Response(data, status=self.operation.status)
 
     def respond_with_page(self, rows: Sequence[Any], **context: Any) -> Response:
         """Return a page of rows with the paginator's next cursor."""
+        context["actor"] = self.actor
         serializer = self.operation.response(rows, many=True, context=context)  # type: ignore[misc]
         return self.get_paginated_response(serializer.data)
 

@@ -4,8 +4,10 @@ from django import forms
 from django.utils.translation import gettext as _
 
 from ... import conf
+from ...actions.access.actor import may_read_query_strings
+from ...core.http.queries import mask_query
 from ...models import Endpoint
-from .base import Fields, Section
+from .base import Fields, Section, Values
 from .fields import PublicTextField, SecretField, TextField
 from .secrets import has_secret_url
 
@@ -39,3 +41,10 @@ class DestinationSection(Section[Endpoint]):
             "url": field_class(_("Endpoint URL"), help_text, required=True, widget=widget),
             "description": description,
         }
+
+    def get_initial(self) -> Values:
+        """Return the saved values. A user who may only view the form gets no query string."""
+        initial = super().get_initial()
+        if "url" in initial and not may_read_query_strings(self.form.actor):
+            initial["url"] = mask_query(initial["url"])
+        return initial

@@ -11,9 +11,9 @@ from ... import conf
 from ...actions.access.actor import Actor
 from ...actions.access.visible import get_forbidden_types
 from ...actions.endpoints.authentication import check_credentials_resubmitted
+from ...actions.endpoints.chat import choose_chat_format
 from ...actions.endpoints.headers import redact_headers
 from ...core.chat.urls import detect_chat_format, is_secret_url
-from ...core.formats.chat import CHAT_FORMATS
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...destinations.kinds import get_broker
@@ -171,9 +171,7 @@ class EndpointForm(SectionedForm[Endpoint]):
         if previous is None or values.get("format", previous.format) != previous.format:
             return None
         is_unchanged = self.instance is not None and url == self.instance.url
-        # A flow's URL need not lead to Teams, so it replaces only a chat format. Nothing replaces "raw".
-        is_chat = previous.format in CHAT_FORMATS or (is_secret_url(url) and previous.format != "raw")
-        return detect_chat_format(url) if is_chat and not is_unchanged else None
+        return None if is_unchanged else choose_chat_format(url, previous.format)
 
     @property
     def chooses_teams(self) -> bool:

@@ -1,4 +1,4 @@
-"""Create OpenTelemetry spans, and trace `emit()`. Only this module and `tracing` import OpenTelemetry.
+"""Create OpenTelemetry spans, and trace `emit()`. `tracing` has the spans of a worker.
 
 Callers check the TRACING setting first, so OpenTelemetry is not imported while it is off. The outbox entry
 stores the `traceparent` of its `emit()` call, so spans in other processes join the same trace. Errors from

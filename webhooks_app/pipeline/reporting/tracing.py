@@ -1,7 +1,6 @@
 """Trace the work of a worker: fan-outs, attempts and failed deliveries. See `spans`."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
@@ -94,7 +93,6 @@ def _start_attempt_span(
     attributes: Attributes = {
         **_get_server_attributes(config.url),
         **(extra or {}),
-        "url.full": config.display_url,
         "webhook.id": config.public_id,
         "webhook.event_id": message.event_id,
         "webhook.event_type": message.event_type,
@@ -145,25 +143,11 @@ def _read_origins(event_keys: Collection[int]) -> dict[int, tuple[str, str | Non
 
 @lru_cache(maxsize=4096)
 def _get_server_attributes(url: str) -> Attributes:
-    """Return the first host and port of a URL."""
+    """Return the origin of a URL's first host. Its path and query can be the receiver's only credential."""
     try:
         parts = urlsplit(split_seed_urls(url)[0])
         port = parts.port or (80 if parts.scheme == "http" else 443)
     except ValueError:  # No request is sent to an invalid URL.
         return {}
-    return {"server.address": parts.hostname or "", "server.port": port}
-
-
-@contextmanager
-def suppress_instrumentation() -> Iterator[None]:
-    """Suppress the instrumentation of HTTP libraries, which would add a duplicate span with the full URL."""
-    token: Any = None
-    with suppress_errors:
-        from opentelemetry import context
-
-        token = context.attach(context.set_value("suppress_instrumentation", True))
-    try:
-        yield
-    finally:
-        if token is not None:
-            context.detach(token)
+    origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+    return {"url.full": origin, "server.address": parts.hostname or "", "server.port": port}

@@ -34,10 +34,7 @@ CONFIG_TTL_SECONDS = 60.0
 
 def post(request: Request) -> AttemptResult:
     """Send a request and block until the response arrives."""
-    if not current().TRACING:
-        return https.transport().post(request)
-    with tracing.suppress_instrumentation():
-        return https.transport().post(request)
+    return https.transport().post(request)
 
 
 def send_delivery(

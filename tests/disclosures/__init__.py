@@ -1,0 +1,1 @@
+"""Plant a marker in everything that must stay private, and search every output for it."""

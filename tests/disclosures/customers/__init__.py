@@ -1,0 +1,1 @@
+"""The tenant models of django-tenants."""

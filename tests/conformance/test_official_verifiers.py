@@ -16,9 +16,9 @@ from tests.support.pipeline.fixtures import Clock
 from tests.support.plugins.node_verifier import NodeVerify
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.deliveries.replay import replay
-from webhooks_app.actions.endpoints.lifecycle import enable
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.models import Endpoint
+from webhooks_app.worker import inline
 
 Emit = Callable[..., str]
 PYTHON = {"standardwebhooks": standardwebhooks.Webhook, "svix": svix.webhooks.Webhook}
@@ -194,15 +194,14 @@ def test_javascript_libraries_verify(
 
 
 def test_delivery_resumes_when_master_key_is_restored(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, product: Any, settings: Any
+    endpoint: Endpoint, emit: Emit, consumer: Consumer, product: Any, settings: Any
 ):
     """Nothing is sent while the master key is missing. The delivery succeeds once it is restored."""
     keys = settings.WEBHOOKS["MASTER_KEYS"]
     product(MASTER_KEYS=["b3RoZXIga2V5IG9mIHRoZSB0ZXN0czogMzIgYnl0ZXM="])
     emit()
-    assert (consumer.requests, delivery().last_error) == ([], "secret_unavailable")
+    assert (consumer.requests, list(attempts())) == ([], [])
     product(MASTER_KEYS=keys)
-    enable(OPERATOR, endpoint)
-    let_due(clock)
-    assert [attempt.status for attempt in attempts()] == ["failed", "succeeded"]
+    inline.run()
+    assert [attempt.status for attempt in attempts()] == ["succeeded"]
     assert signatures(consumer.requests[0]) == [signature_of(SECRET, consumer.requests[0])]

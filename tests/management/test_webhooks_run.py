@@ -143,14 +143,14 @@ def test_long_single_run_sends_its_heartbeat_and_alerts_while_it_delivers(receiv
     assert (notifications.thread.present, notifications.heartbeat_thread.present) == (None, None)
 
 
-def test_check_fails_only_if_no_secret_can_be_decrypted(receiver, configure):
+def test_check_fails_only_if_the_master_keys_do_not_fit(receiver, configure):
     call_command("webhooks_run", "--check")
     emit_for(EndpointFactory())
     call_command("webhooks_run", "--check")
     configure(MASTER_KEYS=["B" * 43 + "="])
     with pytest.raises(CommandError, match="master keys: 1 of 1 sampled values cannot be decrypted"):
         call_command("webhooks_run", "--check")
-    EndpointFactory()
+    EndpointFactory.create_batch(2)
     call_command("webhooks_run", "--check")
     assert receiver.requests == []
 

@@ -59,6 +59,7 @@ class Stage:
         monkeypatch.setattr(loop, "close_broken_connections", lambda: None)
         monkeypatch.setattr(loop, "refresh_connections", lambda: None)
         monkeypatch.setattr(loop, "run_sweep", lambda _: None)
+        monkeypatch.setattr(loop, "may_take_work", lambda: True)
         monkeypatch.setattr(polling, "poll_database", self._poll)
         monkeypatch.setattr(loop, "has_late_entries", lambda *_: self.is_late)
         monkeypatch.setattr(loop, "fan_out_batch", self._fan_out)
@@ -126,6 +127,19 @@ def worker(stage):
     idle_worker = loop.Worker(poll_seconds=POLL_SECONDS)
     assert stage.run_pass(idle_worker) == (0, ["poll"])
     return idle_worker
+
+
+def test_worker_with_wrong_keys_neither_spins_nor_checks_for_each_event(stage, worker, monkeypatch):
+    checks = []
+    monkeypatch.setattr(loop, "may_take_work", lambda: checks.append(stage.now) or len(checks) > 2)
+    stage.now += loop.SWEEP_INTERVAL_SECONDS
+    stage.batches.append(sent(1))
+    worker.wake_for_events()
+    seconds, steps = stage.run_pass(worker)
+    assert 2 * loop.SWEEP_INTERVAL_SECONDS <= seconds < 3 * loop.SWEEP_INTERVAL_SECONDS
+    assert steps == ["poll", "fan out"]
+    fan_out(stage, worker, sent(1))
+    assert len(checks) == 3
 
 
 def fan_out(stage, worker, batch):

@@ -16,6 +16,7 @@ from ..core.inbound_marks import PROVIDER_CLASS_ERROR, has_handler_mark
 from ..db.transactions import atomic_with_client_timeouts, db_now
 from ..models import InboundEvent
 from ..models.inbound import HANDLER_MISSING, WORKER_LOST
+from ..pipeline.master_keys import may_take_work
 from ..runtime.logs import LogLimiter
 from .handlers import has_handler, warn_about_similar_types
 from .schedule import build_failure, filter_due, record_progress
@@ -67,7 +68,7 @@ def triage_events(alias: str, *, skip_suspects: bool = False) -> Triage:
     page = read_due_events(rows, MAX_CANDIDATES)
     if len(page) == MAX_CANDIDATES and not all(map(_has_handler, page)):
         page = read_due_events(rows, PAGE_SIZE)
-    if not page:
+    if not page or not may_take_work():
         return Triage([], has_more=False)
     # With outdated statistics, PostgreSQL would read the whole backlog to update one page.
     due = due.filter(next_at__lte=page[-1].next_at)

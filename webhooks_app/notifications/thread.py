@@ -16,9 +16,11 @@ from ..db import transactions
 from ..db.locks import NOTIFICATIONS_COMPLETED
 from ..models import PipelineLock
 from ..ops.alerts.sending import send_alerts
+from ..ops.alerts.wrong_keys import send_wrong_keys_alert
 from ..ops.heartbeat import send_heartbeat
 from ..ops.outages import track_outage
 from ..ops.undelivered.downtime import delete_settled_downtimes
+from ..pipeline.master_keys import may_take_work
 from ..worker.background import BackgroundThread, hold_per_process
 from ..worker.services import Service, Start
 from .incidents import send_owner_emails
@@ -37,8 +39,11 @@ LAST_HEARTBEAT_LOCK: Final = "heartbeat"
 
 def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
     """Do the work of both threads once, in the calling thread."""
-    send_heartbeat()
-    _send_messages(should_stop)
+    if may_take_work():
+        send_heartbeat()
+        _send_messages(should_stop)
+    else:
+        send_wrong_keys_alert()
 
 
 def _send_messages(should_stop: Callable[[], bool]) -> None:
@@ -92,7 +97,9 @@ class NotificationThread(BackgroundThread):
             return
         is_requested = self._is_run_requested
         self._is_run_requested = False
-        if _claim_turn(LAST_RUN_LOCK, 0 if is_requested else INTERVAL_SECONDS - 1):
+        if not may_take_work():
+            send_wrong_keys_alert()
+        elif _claim_turn(LAST_RUN_LOCK, 0 if is_requested else INTERVAL_SECONDS - 1):
             _send_messages(self._stopping.is_set)
         connections.close_all()
 
@@ -107,7 +114,8 @@ class HeartbeatThread(BackgroundThread):
         self.wake()  # The last heartbeat of the worker that this one replaces may be a minute old.
 
     def _poll(self) -> None:
-        if not self._stopping.is_set() and _claim_turn(LAST_HEARTBEAT_LOCK, INTERVAL_SECONDS - 1):
+        may_send = not self._stopping.is_set() and may_take_work()
+        if may_send and _claim_turn(LAST_HEARTBEAT_LOCK, INTERVAL_SECONDS - 1):
             send_heartbeat()
         connections.close_all()
 

@@ -14,6 +14,7 @@ from django.db.models import QuerySet
 from ..conf import node_name
 from ..db.transactions import db_now
 from ..models import TopicSubscription
+from ..pipeline.master_keys import may_take_work
 
 # If a worker dies, another worker takes over after this time. It must be longer than the longest interval
 # between a reader's updates of its subscription.
@@ -31,7 +32,10 @@ def claim_subscription(alias: str) -> TopicSubscription | None:
     """Claim and return an available subscription, or return None."""
     now = db_now(alias)
     claimable = _filter_claimable(alias, now)
-    for pk in list(claimable.order_by("next_at").values_list("pk", flat=True)[:_MAX_CANDIDATES]):
+    candidate_ids = list(claimable.order_by("next_at").values_list("pk", flat=True)[:_MAX_CANDIDATES])
+    if not candidate_ids or not may_take_work():
+        return None
+    for pk in candidate_ids:
         token = uuid4()
         # The update matches no row if another worker has claimed it and advanced `next_at`.
         if claimable.filter(pk=pk).update(claim=token, owner=node_name(), next_at=now + CLAIM_DURATION):

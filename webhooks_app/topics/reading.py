@@ -29,6 +29,7 @@ from ..models import OutboxEntry, TopicSubscription
 from ..net.responses import raise_local_fault
 from ..net.sockets import Budget
 from ..net.streams import build_budget
+from ..pipeline.master_keys import has_wrong_master_keys
 from .base import (
     DATABASE_ERROR,
     IN_USE,
@@ -108,6 +109,12 @@ def read_topic(
 def remove_from_broker(subscription: TopicSubscription) -> None:
     """Remove the consumer of a deleted subscription from its broker. A failure is only logged."""
     try:
+        if has_wrong_master_keys():
+            message = (
+                "The consumer %s may be production's, because MASTER_KEYS do not fit. It is not removed."
+            )
+            logger.warning(message, subscription)
+            return
         source = get_source(subscription.url)
         place = build_place(subscription, source)
         budget = build_budget(

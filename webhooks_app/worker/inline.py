@@ -12,6 +12,7 @@ from ..inbound.processing import process_due
 from ..pipeline import publisher
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from ..pipeline.lease.claim import claim_deliveries
+from ..pipeline.master_keys import may_take_work
 from ..pipeline.reporting import announce, listeners
 from ..pipeline.reporting.operational_events import resolve_partners
 from ..pipeline.scheduling.admission import Capacity
@@ -55,6 +56,8 @@ class InlineQueue:
 def run() -> int:
     """Fan out events and send due deliveries until none are left. Return the number of attempts."""
     protect_error_reports()
+    if not may_take_work():
+        return 0
     fan_out()
     attempts = deliver()
     while fan_out():  # Finished deliveries can create operational events, even without an attempt.

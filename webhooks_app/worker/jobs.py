@@ -13,6 +13,7 @@ from ..db import transactions
 from ..db.locks import ExpiringLock
 from ..db.switchover import close_read_only_connections
 from ..models import Job
+from ..pipeline.master_keys import may_take_work
 from .background import BackgroundThread, hold_per_process
 from .loop import get_job_delay
 
@@ -32,7 +33,7 @@ def run_jobs(
         sleep: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
     """
     alias, has_run = current().DATABASE, False
-    while job_ids := _get_next_jobs(alias):
+    while (job_ids := _get_next_jobs(alias)) and may_take_work():
         has_claimed = False
         for job_id in job_ids:
             if stopping():

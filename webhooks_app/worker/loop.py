@@ -29,6 +29,7 @@ from ..net.transport import build_loop
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from ..pipeline.fan_out.entries import has_late_entries
 from ..pipeline.lease.claim import claim_deliveries, claim_due
+from ..pipeline.master_keys import may_take_work
 from ..pipeline.memory import count_extra_bytes
 from ..pipeline.reporting import announce, listeners
 from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
@@ -101,6 +102,8 @@ class Worker:
         # A lower bound for the endpoints' poll times.
         self._since = EPOCH
         self._refresh_at = 0.0
+        # Whether the master keys fit the database, or None if that must be checked.
+        self._may_work: bool | None = None
         self._lacked_slots_for_due = False
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
         self._fan_out_outages: defaultdict[str | None, Outage] = defaultdict(_create_outage)
@@ -204,6 +207,7 @@ class Worker:
         if time.monotonic() >= self._refresh_at:
             self._refresh_at = time.monotonic() + SWEEP_INTERVAL_SECONDS
             self._since = EPOCH  # Find the old poll times that a slow transaction committed late.
+            self._may_work = None
             self.configs.evict_expired()
             self._listeners.log_slow_call()
             refresh_connections()
@@ -216,6 +220,7 @@ class Worker:
         logger.error(message, describe_error(error), exc_info=outage.get_exc_info(error))
         remember_rejection(self.alias, error)
         outage.record_failure()
+        self._may_work = None  # The database may have been replaced with a copy.
         self._schedule.request_pass()
 
     def _get_pass_time(self) -> float:
@@ -239,7 +244,11 @@ class Worker:
         protect_error_reports()
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
         work = PassResult(is_for_events=self._schedule.take_fan_out_request())
-        if work.is_for_events and not self._schedule.is_poll_due():
+        if self._may_work is None:
+            self._may_work = may_take_work()
+        if not self._may_work:
+            self._skip_work(work)
+        elif work.is_for_events and not self._schedule.is_poll_due():
             self._fan_out(self.alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
@@ -256,6 +265,13 @@ class Worker:
             is_standing_by=self.is_standing_by,
         )
         self._schedule.follow(plan)
+
+    def _skip_work(self, work: PassResult) -> None:
+        """Count the pass as a poll that has found nothing."""
+        self._schedule.start_pass()
+        self._outage.record_success()
+        self._needs_new_process = False
+        work.seconds_until_due = math.inf
 
     def _poll_and_work(self, work: PassResult, due_ids: set[int]) -> None:
         """Poll, fan out one batch of each outbox, and claim the due deliveries.

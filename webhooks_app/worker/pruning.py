@@ -22,6 +22,7 @@ from ..actions.retention.prune import prune
 from ..db import pruning_state, transactions
 from ..db.locks import ExpiringLock
 from ..pipeline import publisher
+from ..pipeline.master_keys import may_take_work
 from .background import BackgroundThread, hold_per_process
 
 # How often an idle thread looks for a run that another process left unfinished.
@@ -122,7 +123,7 @@ class PruningThread(BackgroundThread):
             raise
 
     def _claim_run(self, alias: str) -> ExpiringLock | None:
-        if pruning_state.load_state(alias).pending_since is None:
+        if pruning_state.load_state(alias).pending_since is None or not may_take_work():
             return None
         claim = ExpiringLock(pruning_state.CLAIM_LOCK)
         self._renewed_at = time.monotonic()
@@ -155,6 +156,8 @@ thread = hold_per_process(PruningThread)
 
 def prune_in_caller(next_run_in: timedelta | None, *, max_seconds: float) -> None:
     """Prune in the calling thread, and ask the workers to finish what takes longer than `max_seconds`."""
+    if not may_take_work():
+        return
     alias = conf.current().DATABASE
     pruning_state.record_schedule(alias, next_run_in)
     if not prune(max_seconds=max_seconds).finished:

@@ -49,6 +49,12 @@ def get_key_id(key: bytes) -> str:
     return hashlib.sha256(key).digest()[:8].hex()
 
 
+def read_key_id(text: str) -> str | None:
+    """Return the ID of the master key that encrypted a value, or None if the value is malformed."""
+    match = _ENCRYPTED_VALUE.fullmatch(text)
+    return match[1] if match else None
+
+
 def _index_keys(keys: Sequence[bytes]) -> Mapping[str, bytes]:
     """Validate the master keys and index them by key ID."""
     if not keys or any(len(key) != KEY_BYTES for key in keys):

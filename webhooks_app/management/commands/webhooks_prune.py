@@ -7,6 +7,7 @@ from typing import Any
 from django.core.management.base import CommandError, CommandParser
 
 from ...actions.retention.prune import prune
+from ...pipeline.master_keys import WRONG_KEYS_FIX, WRONG_KEYS_MESSAGE, has_wrong_master_keys
 from ..base import DatabaseCommand
 
 EXIT_UNFINISHED = 3
@@ -28,6 +29,8 @@ class Command(DatabaseCommand):
         """Prune expired data, reporting progress every few seconds."""
         if not 1 <= batch <= 100_000:
             raise CommandError("--batch must be from 1 to 100000")
+        if has_wrong_master_keys():
+            raise CommandError(f"{WRONG_KEYS_MESSAGE}. {WRONG_KEYS_FIX}")
         result = prune(
             batch=batch, max_seconds=max_seconds, on_progress=_make_progress_callback(self.stderr.write)
         )

@@ -12,9 +12,11 @@ from ...conf import current
 from ...db.transactions import StatementTimeout, is_missing_schema_error, statement_timeout
 from ...models import Endpoint
 from ...notifications.thread import list_notification_services, send_notifications
+from ...ops.alerts.wrong_keys import send_wrong_keys_alert
 from ...ops.doctor import find_obstacles
 from ...pipeline import publisher
 from ...pipeline.fan_out.entries import has_pending_entries
+from ...pipeline.master_keys import WRONG_KEYS_FIX, WRONG_KEYS_MESSAGE, has_wrong_master_keys
 from ...worker import pruning, standalone
 from ...worker.loop import DEFAULT_POLL_SECONDS
 from ...worker.process import dedicate_connection
@@ -175,6 +177,9 @@ def _catch_stop_signals() -> threading.Event:
 
 
 def _run_once(stop: threading.Event, interval: float, max_seconds: float) -> None:
+    if has_wrong_master_keys():
+        send_wrong_keys_alert()
+        raise CommandError(f"{WRONG_KEYS_MESSAGE}. {WRONG_KEYS_FIX}")
     deadline = time.monotonic() + max_seconds
     is_idle, has_finished = standalone.run_until_idle(
         lambda: stop.is_set() or time.monotonic() > deadline,

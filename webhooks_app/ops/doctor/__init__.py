@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from django.db import DatabaseError
 
 from ...conf import load
+from ...pipeline.master_keys import has_wrong_master_keys
 from . import (
     database,
     deliveries,
@@ -79,7 +80,7 @@ def find_obstacles() -> list[Finding]:
     """
     findings = run_check("databases", database.check_databases)
     obstacles = [finding for finding in findings if finding.level in (Level.FAILED, Level.SKIPPED)]
-    if not obstacles and environment.has_wrong_master_keys():
+    if not obstacles and has_wrong_master_keys():
         return list(environment.check_master_keys())
     return obstacles
 

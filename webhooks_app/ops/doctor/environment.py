@@ -23,10 +23,14 @@ from ...net.guard import ResolutionError, get_static_addresses, resolve, validat
 from ...net.proxy import get_proxy
 from ...net.transport import NOT_INSTALLED, get_curl_problem, uses_curl
 from ...pipeline import publisher
+from ...pipeline.master_keys import (
+    MAX_SAMPLED_ROWS,
+    WRONG_KEYS_FIX,
+    WRONG_KEYS_MESSAGE,
+    has_wrong_master_keys,
+)
 from .finding import Finding, Level, failed, ok, warning
 
-# The number of rows that `check_master_keys()` reads for each kind of encrypted value.
-MAX_SAMPLED_ROWS = 200
 BROKER_TIMEOUT_SECONDS = 2.0
 DNS_TIMEOUT_SECONDS = 2.0
 
@@ -68,27 +72,15 @@ def check_master_keys() -> Iterator[Finding]:
         for decrypt, public_id, name, ciphertext in values
         if not _can_decrypt(decrypt, public_id, name, ciphertext)
     ]
+    problems = [WRONG_KEYS_MESSAGE] if has_wrong_master_keys() else []
     if undecryptable:
-        message = (
-            f"{len(undecryptable)} of {len(values)} sampled values cannot be decrypted, "
-            f"including one for {undecryptable[0][0]}"
-        )
-        fix = (
-            "If this database is a copy of production, never give it production's key: run "
-            "webhooks_isolate_copy. Otherwise, restore the missing key to the end of MASTER_KEYS. For a lost "
-            "key, follow the manual's page on incidents. If the values were created in development without a "
-            "master key, run webhooks_reseal once with DEBUG = True."
-        )
+        counts = f"{len(undecryptable)} of {len(values)} sampled values"
+        problems.insert(0, f"{counts} cannot be decrypted, including one for {undecryptable[0][0]}")
+    if problems:
         cases = [f"{public_id} {name}" for public_id, name in undecryptable]
-        yield failed("master keys", message, fix, cases=cases)
+        yield failed("master keys", ". ".join(problems), WRONG_KEYS_FIX, cases=cases)
     else:
         yield ok("master keys", f"all {len(values)} sampled values can be decrypted")
-
-
-def has_wrong_master_keys() -> bool:
-    """Return whether there are encrypted values, and the master keys can decrypt none of the newest."""
-    results = [_can_decrypt(*value) for value in _sample_encrypted_values()]
-    return bool(results) and not any(results)
 
 
 def _sample_encrypted_values() -> Iterator[tuple[Callable[..., str], str, str | int, str]]:

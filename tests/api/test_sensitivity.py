@@ -70,7 +70,7 @@ def test_create_requires_event_permissions(mine: Api, events: list[str], require
     assert denied(mine, "POST", "/webhooks", {"url": URL, "events": events}) == required
 
 
-@pytest.mark.parametrize("events", [[], ["order.paid"], ["order.*", "messages.*"], ["message"]])
+@pytest.mark.parametrize("events", [[], ["order.paid"], ["order.*", "message_log.*"], ["message"]])
 def test_ordinary_types_require_no_permission(mine: Api, events: list[str]) -> None:
     assert mine.post("/webhooks", {"url": URL, "events": events}).status_code == 201
 

@@ -41,7 +41,7 @@ def test_type_that_is_registered_later_is_compared_too(caplog):
 def test_generated_names_do_not_hide_a_later_typo(caplog):
     event_type("order.paid")
     for number in range(3_000):
-        event_types.warn_if_misspelled(f"order.{number}.paid")
+        event_types.warn_if_misspelled(f"order.{number}.paid", {})
     emit_twice("order.payed")
     assert len(caplog.records) == 1
 

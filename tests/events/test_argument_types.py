@@ -91,7 +91,7 @@ def test_json_text_as_data_is_stored_unchanged_with_one_warning_per_type(data, w
         emit(event_type, data)
         emit_many([{"type": event_type, "data": data}])
     assert [json.loads(bytes(entry.body))["data"] for entry in OutboxEntry.objects.all()] == [data] * 4
-    assert caplog.text.count("REDACT") == warnings * len(types)
+    assert caplog.text.count("JSON text") == warnings * len(types)
     assert "a@example.com" not in caplog.text
 
 

@@ -21,6 +21,7 @@ from ..actions.deliveries.cancel_event import cancel_delayed_event
 from ..actions.deliveries.event_body import load_body
 from ..actions.deliveries.filtering import PayloadsUnavailable
 from ..actions.deliveries.outbox_events import search_outboxes
+from ..actions.python_caller import SYSTEM_ACTOR
 from ..actions.retention.erase_outbox import release_entries
 from ..core.text.readable import make_readable
 from ..core.text.trimming import trim
@@ -259,7 +260,7 @@ class EventAdmin(ReadOnlyAdmin):
     def body_display(self, event: Event) -> str:
         """Return the body if it is still stored."""
         try:
-            return display.render_exact_body(load_body(event))
+            return display.render_exact_body(load_body(SYSTEM_ACTOR, event))
         except PayloadsUnavailable:
             return "The body is temporarily unavailable. Try again later."
 

@@ -9,7 +9,7 @@ from django.core.checks import CheckMessage
 from django.db.models import Model
 from django.db.models.signals import post_save
 
-from ..event_types import connected
+from ..event_types.connections import connections as connected_models
 from .messages import build_message
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ _IGNORED_PACKAGES = ("django", "webhooks_app")
 
 def check_receivers() -> Iterator[CheckMessage]:
     """List the `post_save` receivers that a save outside `atomic()` now runs before its commit."""
-    bindings = cast("Iterable[Binding]", connected.connections.values())
+    bindings = cast("Iterable[Binding]", connected_models.values())
     models = {model for binding in bindings for model in _list_affected_models(binding)}
     for model in sorted(models, key=lambda model: model._meta.label):
         if names := _list_receiver_names(model):
@@ -35,12 +35,12 @@ def check_receivers() -> Iterator[CheckMessage]:
 
 
 def check_django_version() -> Iterator[CheckMessage]:
-    if not connected.connections:
+    if not connected_models:
         return
     from ..connect.internals import NEWEST_TESTED_DJANGO
 
     if django.VERSION[:2] > NEWEST_TESTED_DJANGO:
-        labels = sorted(cast("type[Model]", model)._meta.label for model in connected.connections)
+        labels = sorted(cast("type[Model]", model)._meta.label for model in connected_models)
         yield build_message(
             "I002",
             "connect_model() depends on Django's internals, and is tested only up to Django "

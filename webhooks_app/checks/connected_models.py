@@ -10,7 +10,7 @@ from django.urls import get_resolver
 
 from .. import conf
 from ..db.routers import SUPPORTED_VENDORS
-from ..event_types import connected
+from ..event_types.connections import connections as connected_models
 from .messages import build_message
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ _Problem = tuple[str, str]
 
 
 def check_connected_models(settings: conf.Settings) -> Iterator[CheckMessage]:
-    for binding in cast("Iterable[Binding]", connected.connections.values()):
+    for binding in cast("Iterable[Binding]", connected_models.values()):
         for check_id, find_problems in (
             ("W018", _check_database),
             ("W018", _check_paths),

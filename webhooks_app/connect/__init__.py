@@ -18,10 +18,11 @@ from typing import Any, Unpack, cast
 from django.db.models import Model
 
 from ..core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
+from ..event_types import refresh_types
 from ..event_types.connected import describe_by_field_names, is_generated_type, register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError
-from . import atomic, receivers, relations
+from . import atomic, passwords, receivers, relations
 from .arguments import EmitArguments, Value
 from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
@@ -66,7 +67,7 @@ def connect_model(
 
     The event is stored in the transaction of the change. A save outside `transaction.atomic()` gets its own
     transaction if it can emit an event. After `QuerySet.update()`, `bulk_create()`, `bulk_update()` and raw
-    SQL, call `emit_model_events()`.
+    SQL, call `emit_model_events()`. The password field of a user model is left out of the data.
 
     Args:
         events: The event type for each of "created", "updated" and "deleted" that should emit one.
@@ -120,10 +121,13 @@ def connect_model(
             )
         return
     serialize = adapt_pydantic_schema(serializer) if is_pydantic_schema(serializer) else serializer
+    schema_class = serializer if is_drf_serializer(serializer) or is_pydantic_schema(serializer) else None
+    remover = passwords.PasswordRemover(model, schema_class)
+    row_context = (lambda _: build_default_context()) if absolute_urls else context
     binding = Binding(
         model,
         dict(events),
-        partial(serialize_row, serialize, (lambda _: build_default_context()) if absolute_urls else context),
+        partial(serialize_row, serialize, row_context, remover),
         {
             name: partial(read_path, value) if isinstance(value, str) else value
             for name, value in sources.items()
@@ -131,6 +135,8 @@ def connect_model(
         frozenset(related),
         include_proxies=include_proxies,
         include_children=include_children,
+        passwords=remover,
+        schema_class=schema_class,
         condition=condition,
         only_if_changed=compared,
         include_previous=include_previous,
@@ -140,6 +146,8 @@ def connect_model(
     )
     _register_types(binding, is_requested=register_types)
     _connected[model] = binding
+    refresh_types(events.values())
+    passwords.install()
     atomic.install()
     receivers.watch_model(binding)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
@@ -165,11 +173,10 @@ def _register_type(name: str, binding: Binding) -> None:
     """Register one of a new binding's types, with a schema that fits every connection that emits it."""
     for emitter in (*_connected.values(), binding):
         if name in emitter.events.values():
-            serializer = emitter.declared["serializer"]
-            has_schema = is_drf_serializer(serializer) or is_pydantic_schema(serializer)
             register_connected_type(
                 name,
-                partial(_build_schema_source, emitter) if has_schema else None,
+                emitter,
+                partial(_build_schema_source, emitter) if emitter.schema_class else None,
                 has_previous=emitter.include_previous and name == emitter.events.get(UPDATED),
             )
 

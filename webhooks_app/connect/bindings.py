@@ -1,15 +1,17 @@
 """The registry of connected models."""
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from django.db.models import Model
 
-from ..event_types.connected import connections
+from ..db.schemas import get_schema
+from ..event_types.connections import connections
+from .passwords import PasswordRemover
 from .relations import Watch, get_concrete_model
-from .schemas import get_schema
-from .serializers import build_default_context, build_serializer
+from .serializers import SerializedRow, build_default_context, build_serializer, is_drf_serializer
 from .suppression import is_suppressed
 
 CREATED: Final = "created"
@@ -25,12 +27,15 @@ class Binding:
     model: type[Model]
     # The event type for each action ("created", "updated" or "deleted") that emits an event.
     events: Mapping[str, str]
-    serializer: Callable[[Any], Any]
+    serializer: Callable[[Any], SerializedRow]
     # For each further argument of `emit()`, such as `tenant`, the function that reads it from an instance.
     getters: Mapping[str, Callable[[Any], Any]]
     related: frozenset[str]
     include_proxies: bool
     include_children: bool
+    passwords: PasswordRemover
+    # The DRF serializer or Pydantic schema, or None if the serializer is a function.
+    schema_class: Any = None
     condition: Callable[[Any], Any] | None = None
     # True compares all data. A tuple holds the paths to compare.
     only_if_changed: bool | tuple[str, ...] = False
@@ -82,6 +87,15 @@ class Binding:
         """Return the DRF serializer without an instance, so that its fields can be inspected."""
         context = build_default_context() if self.declared["absolute_urls"] else self.declared["context"]
         return build_serializer(self.declared["serializer"], context)
+
+    def list_password_paths(self, source: Any = None) -> frozenset[str]:
+        """Return the paths that the events omit, according to the serializer and a schema's `source`."""
+        paths = self.passwords.find_paths(source)
+        if not is_drf_serializer(self.schema_class):
+            return paths | self.passwords.find_paths(self.schema_class)
+        with suppress(Exception):  # The serializer can need a row or a context that only a save provides.
+            paths |= self.passwords.find_paths(self.build_serializer())
+        return paths
 
     def identify_row(self, pk: Any, using: str) -> Hashable:
         """Return a key for the row that `pk` now names in this binding's table."""

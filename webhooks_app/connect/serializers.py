@@ -7,7 +7,7 @@ from datetime import datetime
 from inspect import signature
 from io import IOBase
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import unquote, urljoin, urlsplit
 
 from django.conf import settings as django_settings
@@ -20,7 +20,10 @@ from django.utils.functional import Promise
 
 from .. import conf
 from ..conf.site_urls import build_site_url, get_missing_prefix
-from ..core.json.structures import is_structure
+from ..core.json.structures import is_structure, to_builtins
+from ..core.validation import InvalidValue
+from ..event_types.sources import get_schema_class, get_serializer
+from .passwords import PasswordRemover, collect_users
 
 SerializerContext = Mapping[str, Any] | Callable[[Any], Mapping[str, Any]]
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
@@ -126,18 +129,41 @@ def _walk_fields(field: Any, parents: tuple[type, ...] = ()) -> Iterator[Any]:
             yield from _walk_fields(child, (*parents, type(field)))
 
 
-def serialize_row(serializer: Callable[..., Any], context: SerializerContext | None, instance: Any) -> Any:
-    """Return the data of a row. It is a copy, in which all querysets have been evaluated."""
+class SerializedRow(NamedTuple):
+    """The result of a connection's serializer.
+
+    Attributes:
+        data: A copy of the data without users' passwords, in which all querysets have been evaluated.
+        complete_data: The data with the passwords, which is only compared.
+        schema_class: The DRF serializer, Pydantic schema or dataclass that has built the data, if any.
+    """
+
+    data: Any
+    complete_data: Any
+    schema_class: Any
+
+
+def serialize_row(
+    serializer: Callable[..., Any], context: SerializerContext | None, remover: PasswordRemover, instance: Any
+) -> SerializedRow:
+    """Run a connection's serializer for a row."""
+    with collect_users() as users:
+        result = _run_serializer(serializer, context, instance)
+        schema_class = get_schema_class(result) or remover.schema_class
+        try:
+            data = _to_emittable(result)
+            cleaned = remover.remove(data, get_serializer(result) or schema_class, instance, users)
+        except RecursionError:  # `emit()` reports where the data is nested too deeply.
+            return SerializedRow(result, result, schema_class)
+    return SerializedRow(cleaned, data, schema_class)
+
+
+def _run_serializer(serializer: Callable[..., Any], context: SerializerContext | None, instance: Any) -> Any:
     if not is_drf_serializer(serializer):
-        data = serializer(instance)
-    elif context is None:
-        data = _serialize_with_default_context(serializer, instance)
-    else:
-        data = serializer(instance, context=dict(context(instance) if callable(context) else context)).data
-    try:
-        return _to_emittable(data)
-    except RecursionError:  # `emit()` reports where the data is nested too deeply.
-        return data
+        return serializer(instance)
+    if context is None:
+        return _serialize_with_default_context(serializer, instance)
+    return serializer(instance, context=dict(context(instance) if callable(context) else context)).data
 
 
 def _serialize_with_default_context(serializer: Callable[..., Any], instance: Any) -> Any:
@@ -151,8 +177,12 @@ def _serialize_with_default_context(serializer: Callable[..., Any], instance: An
 
 
 def _to_emittable(value: Any) -> Any:
-    """Convert the values that DRF's JSON renderer accepts and `emit()` does not."""
-    if type(value) in _SCALARS or isinstance(value, str | Promise) or is_structure(value):
+    """Convert structures, and the values that DRF's JSON renderer accepts and `emit()` does not."""
+    if type(value) in _SCALARS or isinstance(value, str | Promise):
+        return value
+    if is_structure(value):
+        with suppress(InvalidValue):  # `emit()` reports the error.
+            return to_builtins(value)
         return value
     if hasattr(value, "keys") and hasattr(value, "__getitem__"):
         return {

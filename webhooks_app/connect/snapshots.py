@@ -1,6 +1,6 @@
 """Serialize a connected row, and compare the result with an earlier one."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
@@ -10,12 +10,13 @@ from django.db import DatabaseError, InterfaceError
 from django.db.models import Model
 
 from ..conf import InvalidSetting, current
-from ..core.events.changed_fields import PREVIOUS, find_previous_values, has_changed
+from ..core.events.changed_fields import PREVIOUS, find_omitted_values, find_previous_values, has_changed
 from ..core.json import strict_json
 from ..core.json.numbers import loads_exact
 from ..core.matching.debounce import get_row_key
 from ..db.broken_transactions import require_intact_transaction
 from ..db.routers import read_from
+from ..db.schemas import get_schema
 from ..exceptions import InvalidEvent
 from ..pipeline.emitting.emit import Draft, serialize, to_json_value
 from ..runtime.ids import new_id
@@ -26,7 +27,6 @@ from .bindings import Binding
 from .instances import load_row
 from .loaded import Overlay, Substitute
 from .relations import get_concrete_model
-from .schemas import get_schema
 
 # The arguments of `emit()` that apply only to saves and deletions. Projects derive them from columns such as
 # a version number or a modification time, and a relation change does not update those columns.
@@ -58,6 +58,7 @@ class Snapshot:
             the snapshot with that object. Receivers were not notified of that deletion.
         awaits_object: Whether the row fails the condition while an unsaved object in `related` is hidden.
         has_waiting_change: Whether it includes a change that receivers have not been notified of.
+        passwords: The omitted passwords that `only_if_changed` names, by path.
     """
 
     is_included: bool
@@ -66,6 +67,7 @@ class Snapshot:
     with_deleted_object: "Snapshot | None" = None
     awaits_object: bool = False
     has_waiting_change: bool = False
+    passwords: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
 
 EXCLUDED: Final = Snapshot(is_included=False)
@@ -181,7 +183,7 @@ class _Reader:
         if overlay.is_used:
             with suppress_serializer_errors():  # The serializer may require an attribute.
                 stored_data = _to_json(
-                    binding.serializer(load_row(binding.model, binding.get_pk(row), self.using))
+                    binding.serializer(load_row(binding.model, binding.get_pk(row), self.using)).data
                 )
         return replace(snapshot, stored_data=stored_data)
 
@@ -204,8 +206,11 @@ class _Reader:
         draft.row_key = get_row_key(self.using, table, binding.get_pk(row))
         if binding.skip_unsubscribed and not _may_be_subscribed(draft, self.event_types, self.using):
             return Snapshot(is_included=True)
-        draft.data = binding.serializer(row)
-        return Snapshot(True, draft)
+        draft.data, complete_data, draft.schema_class = binding.serializer(row)
+        if draft.data is complete_data or isinstance(binding.only_if_changed, bool):
+            return Snapshot(True, draft)
+        passwords = find_omitted_values(complete_data, draft.data, binding.only_if_changed)
+        return Snapshot(True, draft, passwords=passwords)
 
 
 @contextmanager
@@ -262,6 +267,10 @@ def is_unchanged(binding: Binding, before: Snapshot | None, after: Snapshot) -> 
         return False
     versions = _pair_versions(before, after) if binding.only_if_changed else []
     paths = () if isinstance(binding.only_if_changed, bool) else binding.only_if_changed
+    if before and versions and (before.passwords or after.passwords):
+        paths = tuple(path for path in paths if path not in after.passwords)
+        if before.passwords != after.passwords or not paths:
+            return before.passwords == after.passwords
     return bool(versions) and not any(has_changed(old, new, paths) for old, new in versions)
 
 

@@ -13,7 +13,7 @@ from typing import ParamSpec, Self, TypeVar
 
 from django.db.models import Model
 
-from ..event_types.connected import connections
+from ..event_types.connections import connections
 from ..exceptions import ConfigurationError
 
 P = ParamSpec("P")

@@ -24,7 +24,7 @@ from ..core.json.strict_json import encode
 from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
 from ..db.callbacks import savepoint_if_atomic
 from ..db.reconnect import close_broken_connections
-from ..event_types import get_event_type
+from ..event_types import get_event_type, get_intended_types, get_personal_paths
 from .encryption import get_fingerprints
 from .extensions import fail, get_format, isolate_errors
 
@@ -64,6 +64,12 @@ def get_visible_event(
     if target_version := get_pinned_version(event_type, event, options):
         return _convert_event(event, target_version, rules, cache)
     return _get_filtered_event(event, rules, cache)
+
+
+def redact_event(event_type: str, event: Event) -> Event:
+    """Return the event with only the REDACT rules applied, as a tenant or partner may read it."""
+    redact = get_payload_rules(event_type, ENVELOPE, current()).redact
+    return _filter_event(event, Rules(redact=redact)) if redact else event
 
 
 def get_pinned_version(event_type: str, event: Event, options: FormatOptions) -> PayloadVersion | None:
@@ -208,8 +214,7 @@ def _reverse_schema_folder(script_prefix: str) -> str:
 
 def get_personal_fields(event_type: str, attributes: str | None) -> frozenset[str]:
     """Return the fields that are personal now, or were when the event with these attributes was emitted."""
-    definition = get_event_type(event_type)
-    return frozenset(read_personal_fields(attributes)).union(definition.personal if definition else ())
+    return frozenset(read_personal_fields(attributes)).union(get_personal_paths(event_type))
 
 
 def get_payload_rules(
@@ -230,6 +235,6 @@ def get_payload_rules(
     return Rules(
         without=frozenset(path for path in personal if f"{event_type}:{path}" not in acknowledged),
         only=options.fields if is_snapshot else None,
-        redact=select_rules(settings.REDACT, event_type),
+        redact=select_rules(settings.REDACT, event_type, get_intended_types(event_type)),
         max_text=settings.MAX_TEXT_BYTES,
     )

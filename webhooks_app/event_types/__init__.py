@@ -2,20 +2,23 @@
 
 Register types in `AppConfig.ready()`. Unregistered types can be emitted too.
 
-A personal field is a part of an event's data that is sent only to endpoints that have opted in to it.
+A personal field is a part of an event's data that is sent only to endpoints that have opted in to it. Types
+whose data comes from the same class share their personal fields.
 """
 
 import json
 import logging
 import math
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Any
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cache, cached_property
+from typing import Any, NamedTuple
 
 from django.utils.functional import Promise
 
-from ..core.events.redaction import Redactions, list_redacted_paths
+from ..core.events.payload import remove_paths
+from ..core.events.redaction import Redactions, list_misspelled_patterns, list_redacted_paths
+from ..core.events.spelling import list_intended_types, respell_pattern
 from ..core.events.versions import SCHEMA_VERSION, PinnedVersions
 from ..core.matching.subscriptions import (
     ALL_EVENTS_PATTERN,
@@ -24,10 +27,12 @@ from ..core.matching.subscriptions import (
     MAX_PATTERN_LENGTH,
     WILDCARDS,
 )
+from ..core.schemas.paths import remove_properties
 from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
 from ..runtime.cache import ExpiringCache
 from ..runtime.logs import LogLimiter
+from .connections import connections, find_connections, list_model_event_types
 from .examples import to_serialized_value
 from .schemas import (
     Schema,
@@ -40,6 +45,7 @@ from .schemas import (
     has_path,
     has_write_only_path,
 )
+from .sources import find_password_paths, get_schema_class, is_same_or_subclass
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -47,8 +53,6 @@ MAX_VERSION = 1_000
 
 _retired_warnings = LogLimiter(seconds=math.inf)
 _spelling_warnings = LogLimiter(seconds=math.inf)
-# The unregistered names that have been compared, each with the number of types that were registered then.
-_compared_names: ExpiringCache[str, int] = ExpiringCache(max_entries=1_000)
 
 
 @dataclass(frozen=True)
@@ -62,6 +66,7 @@ class EventType:
     title: str | Promise = ""
     version: int = 1
     schema: Schema | None = field(default=None, hash=False)
+    # The type's own personal fields, followed by those that other types declare for the same class.
     personal: tuple[str, ...] = ()
     validator: Validator | None = field(default=None, repr=False, compare=False)
     previous_schemas: Mapping[int, Schema] = field(default_factory=dict, hash=False)
@@ -74,6 +79,22 @@ class EventType:
     retired: bool = False
     # The `previous_schemas` argument of `event_type()`.
     previous_sources: Mapping[int, Any] = field(default_factory=dict, repr=False, compare=False)
+    # The `personal` argument of `event_type()`.
+    own_personal: tuple[str, ...] = field(default=(), repr=False)
+    # The fields that the schemas no longer declare, because the type's model events omit users' passwords.
+    password_paths: frozenset[str] = field(default=frozenset(), repr=False, compare=False)
+
+    @cached_property
+    def schema_classes(self) -> dict[int, Any]:
+        """The class that describes each version, for the versions that have one."""
+        sources = {**self.previous_sources, self.version: self.schema_source}
+        return {version: cls for version, source in sources.items() if (cls := get_schema_class(source))}
+
+    @cached_property
+    def personal_by_class(self) -> list[tuple[Any, set[str]]]:
+        """The class of each version, with the type's own personal fields in that version."""
+        classes = self.schema_classes if self.own_personal else {}
+        return [(cls, self.select_fields(self.own_personal, version)) for version, cls in classes.items()]
 
     @cached_property
     def published_schema(self) -> Schema:
@@ -94,6 +115,8 @@ class EventType:
 
     def declares(self, path: str) -> bool:
         """Return whether any version of the type declares a field."""
+        if path in self.password_paths:
+            return True
         return _declares(self.schema or {}, self.schema_source, path) or any(
             _declares(schema, self.previous_sources.get(version), path)
             for version, schema in self.previous_schemas.items()
@@ -115,7 +138,11 @@ class EventType:
         else:
             schema = self.previous_schemas.get(version)
             source = self.previous_sources.get(version)
-        return {path for path in paths if not schema or _declares(schema, source, path)}
+        return {
+            path
+            for path in paths
+            if not schema or path in self.password_paths or _declares(schema, source, path)
+        }
 
     def find_schema_error(self, data: Any) -> SchemaViolation | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
@@ -127,7 +154,17 @@ def _declares(schema: Schema, source: Any, path: str) -> bool:
     return has_path(schema, path) or has_write_only_path(source, path)
 
 
+class _UnregisteredType(NamedTuple):
+    """The personal fields of a type that is not registered, and the known types that its name resembles."""
+
+    personal: tuple[str, ...]
+    intended_types: tuple[str, ...]
+
+
 _types: dict[str, EventType] = {}
+# These caches are derived from the registered types and the connections.
+_unregistered_types: ExpiringCache[str, _UnregisteredType] = ExpiringCache(max_entries=1_000)
+_class_fields: ExpiringCache[Any, frozenset[str]] = ExpiringCache(max_entries=1_000)
 
 
 def event_type(
@@ -156,7 +193,8 @@ def event_type(
         version: The version of the schema. Increase it with each breaking change.
         schema: A JSON Schema (2020-12), dataclass, DRF serializer or pydantic model for the data.
         personal: Paths in the data, such as `customer.email`, that an endpoint receives only if it opts in.
-            They can include fields that only `previous_schemas` have.
+            They can include fields that only `previous_schemas` have. They are also personal in the other
+            types and connections that use the class in `schema`, or a subclass of it.
         previous_schemas: The schemas of earlier versions, by version number. They remain available at their
             published URLs.
         retired: Whether to stop offering the type to customers. It keeps its permission, personal fields,
@@ -180,7 +218,7 @@ def event_type(
         name=name,
         permission=permission,
         description=description,
-        example=None if example is None else _validate_example(name, example, validator),
+        example=None if example is None else _serialize_example(name, example, has_schema=bool(validator)),
         title=title,
         version=version,
         schema=json_schema,
@@ -190,11 +228,14 @@ def event_type(
         retired=retired,
         schema_source=schema,
         previous_sources=dict(previous_schemas or {}),
+        own_personal=tuple(personal),
     )
     _check_personal_paths(definition)
+    definition = _complete(definition)
+    _check_example(definition)
     existing = _types.get(name)
     if existing is None or existing.is_generated:
-        _types[name] = definition
+        _store(definition)
     elif existing != definition:
         raise ConfigurationError(f"the event type {name} is registered twice, with different arguments")
     return definition
@@ -202,7 +243,137 @@ def event_type(
 
 def register_generated_type(definition: EventType) -> None:
     """Register a type that `connect_model()` has described."""
+    _store(_complete(definition))
+
+
+def _store(definition: EventType) -> None:
     _types[definition.name] = definition
+    clear_caches()
+    for cls, _ in definition.personal_by_class:
+        _types.update({name: _inherit_personal_fields(_types[name]) for name in _list_types_using(cls)})
+
+
+def _list_types_using(schema_class: Any) -> list[str]:
+    """Return the registered types whose schema or connection has the class, or a subclass of it."""
+    uses = [(name, cls) for name, definition in _types.items() for cls in definition.schema_classes.values()]
+    for connection in connections.values():
+        uses += [(name, connection.schema_class) for name in connection.events.values() if name in _types]
+    return [name for name, cls in uses if is_same_or_subclass(cls, schema_class)]
+
+
+def refresh_types(names: Collection[str]) -> None:
+    """Apply a new connection to the types that it emits."""
+    clear_caches()
+    _types.update({name: _complete(_types[name]) for name in names if name in _types})
+
+
+def clear_caches() -> None:
+    """Forget what has been derived from the registered types and the connections."""
+    _unregistered_types.clear()
+    _class_fields.clear()
+    _list_protected_model_types.cache_clear()
+
+
+def _complete(definition: EventType) -> EventType:
+    """Return a type with the changes that result from the other types and from its connections."""
+    paths: set[str] = set()
+    if definition.schema or definition.example is not None:
+        for connection in find_connections(definition.name):
+            paths |= connection.list_password_paths(definition.schema_source)
+    return _inherit_personal_fields(omit_passwords(definition, frozenset(paths)))
+
+
+def omit_passwords(definition: EventType, paths: frozenset[str]) -> EventType:
+    """Return a type whose schemas and example lack the fields at `paths`."""
+    if not paths:
+        return definition
+    omitted = set(definition.password_paths)
+
+    def omit(schema: Schema) -> Schema:
+        declared = {path for path in paths if has_path(schema, path)}
+        omitted.update(declared)
+        return remove_properties(normalize(schema), declared) if declared else schema
+
+    schema = definition.schema and omit(definition.schema)
+    previous_schemas = {version: omit(old) for version, old in definition.previous_schemas.items()}
+    return replace(
+        definition,
+        example=remove_paths(definition.example, paths),
+        schema=schema,
+        validator=None if schema is None else compile_schema(definition.name, schema),
+        previous_schemas=previous_schemas,
+        password_paths=frozenset(omitted),
+    )
+
+
+def _inherit_personal_fields(definition: EventType) -> EventType:
+    """Add the personal fields that other types declare for the classes of a type and of its connections."""
+    known = set(definition.personal)
+    added: set[str] = set()
+    for version, cls in definition.schema_classes.items():
+        added |= definition.select_fields(_find_class_fields(cls) - known, version)
+    for connection in find_connections(definition.name):
+        if connection.schema_class not in (None, *definition.schema_classes.values()):
+            added |= _find_class_fields(connection.schema_class) - known
+    if not added:
+        return definition
+    inherited = sorted((known | added) - set(definition.own_personal))
+    return replace(definition, personal=(*definition.own_personal, *inherited))
+
+
+def _find_class_fields(schema_class: Any) -> frozenset[str]:
+    """Return the personal fields that the registered types declare for a class or its base classes."""
+    paths = _class_fields.get(schema_class)
+    if paths is None:
+        paths = frozenset(
+            path
+            for definition in _types.values()
+            for cls, own_paths in definition.personal_by_class
+            if is_same_or_subclass(schema_class, cls)
+            for path in own_paths
+        )
+        _class_fields.set(schema_class, paths, math.inf)
+    return paths
+
+
+def _inspect_unregistered_type(name: str) -> _UnregisteredType:
+    result = _unregistered_types.get(name)
+    if result is None:
+        known = {definition.name: definition for definition in list_protected_types()}
+        personal = set(known.pop(name).personal) if name in known else set()
+        intended_types = tuple(list_intended_types(name, known))
+        personal.update(*(known[intended].personal for intended in intended_types))
+        result = _UnregisteredType(tuple(sorted(personal)), intended_types)
+        _unregistered_types.set(name, result, math.inf)
+    return result
+
+
+def list_protected_types() -> list[EventType]:
+    """Return the registered types, followed by the connections' other types that have personal fields."""
+    return [*event_types(), *_list_protected_model_types()]
+
+
+@cache
+def _list_protected_model_types() -> list[EventType]:
+    names = sorted(list_model_event_types() - _types.keys()) if _types else []
+    connected = (_inherit_personal_fields(EventType(name, is_registered=False)) for name in names)
+    return [definition for definition in connected if definition.personal]
+
+
+def get_personal_paths(name: str, schema_class: Any = None) -> tuple[str, ...]:
+    """Return the personal fields of any type. An unregistered type has those of the types that it resembles.
+
+    If the class that has built an event's data is known, pass it to add its personal fields.
+    """
+    paths = (_types.get(name) or _inspect_unregistered_type(name)).personal
+    if schema_class is None:
+        return paths
+    return (*paths, *sorted(_find_class_fields(schema_class).difference(paths)))
+
+
+def get_intended_types(name: str) -> tuple[str, ...] | None:
+    """Return the known types that an unregistered type resembles, or None for a registered type."""
+    return None if name in _types else _inspect_unregistered_type(name).intended_types
 
 
 def _build_previous_schemas(name: str, version: int, schemas: Mapping[int, Any]) -> dict[int, Schema]:
@@ -216,18 +387,25 @@ def _build_previous_schemas(name: str, version: int, schemas: Mapping[int, Any])
     return built
 
 
-def _validate_example(name: str, example: Any, validator: Validator | None) -> Any:
-    """Return the example as receivers get it. Raise ConfigurationError if it contradicts the schema."""
+def _serialize_example(name: str, example: Any, *, has_schema: bool) -> Any:
+    """Return the example as JSON data."""
     try:
-        serialized = to_serialized_value(example)
+        return to_serialized_value(example)
     except (TypeError, ValueError, RecursionError) as error:
-        if validator is not None:
+        if has_schema:
             raise ConfigurationError(f"the example of {name} cannot be written as JSON: {error}") from None
         logger.warning("The example of %s is ignored because it cannot be written as JSON: %s", name, error)
         return None
-    if validator is None or (violation := find_first_error(validator, serialized)) is None:
-        return serialized
-    raise ConfigurationError(f"the example for {name} does not match its schema: {violation}")
+
+
+def _check_example(definition: EventType) -> None:
+    """Raise ConfigurationError if the example contradicts the schema."""
+    if definition.example is None or definition.find_schema_error(definition.example) is None:
+        return
+    # The example need not have a password, because the model may be connected after this registration.
+    definition = omit_passwords(definition, find_password_paths(definition.schema_source))
+    if violation := definition.find_schema_error(definition.example):
+        raise ConfigurationError(f"the example for {definition.name} does not match its schema: {violation}")
 
 
 def _check_personal_paths(definition: EventType) -> None:
@@ -284,20 +462,17 @@ def warn_if_retired(name: str) -> None:
         logger.warning("An event of the retired type %s was emitted. It is sent as usual.", name)
 
 
-def warn_if_misspelled(name: str) -> None:
-    """Log a warning the first time that this process emits a near miss of a registered type."""
-    if not _types or name in _types or _compared_names.get(name) == len(_types):
+def warn_if_misspelled(name: str, redactions: Redactions) -> None:
+    """Log a warning the first time that this process emits a near miss of a known type or a REDACT rule."""
+    if name in _types:
         return
-    from ..core.events.spelling import find_intended_type
-
-    _compared_names.set(name, len(_types), math.inf)
-    intended_name = find_intended_type(name, tuple(_types))
-    if intended_name is not None and _spelling_warnings.allow(name):
+    intended = get_intended_types(name) or list_misspelled_patterns(redactions, name)
+    if intended and _spelling_warnings.allow(name):
         logger.warning(
-            "The event type %s is not registered, so its events are sent without a schema, a permission or "
-            "protection for personal fields. Did you mean %s? If not, register the type with event_type().",
+            "The event type %s is not registered. Did you mean %s? Its events get the personal fields, "
+            "REDACT rules and permission of that name. If it is intended, register it with event_type().",
             name,
-            intended_name,
+            intended[0],
         )
 
 
@@ -323,20 +498,44 @@ def get_schema_versions() -> dict[str, int]:
     return {each.name: each.version for each in event_types() if each.version > 1}
 
 
-def match_event_types(patterns: Collection[str]) -> tuple[EventType, ...]:
-    """Return the registered types that match patterns such as `*`, `order.paid` or `order.*`."""
+def match_event_types(
+    patterns: Collection[str], among: Iterable[EventType] | None = None
+) -> tuple[EventType, ...]:
+    """Return the types that match patterns such as `*`, `order.paid` or `order.*`.
+
+    By default, `among` is the registered types.
+    """
     prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(WILDCARDS))
     matches_everything = ALL_EVENTS_PATTERN in patterns
     return tuple(
         each
-        for each in event_types()
+        for each in (event_types() if among is None else among)
         if matches_everything or each.name in patterns or each.name.startswith(prefixes)
     )
 
 
 def get_required_permissions(patterns: Collection[str]) -> frozenset[str]:
-    """Return the permissions required to subscribe to these event patterns."""
-    return frozenset(each.permission for each in match_event_types(patterns) if each.permission)
+    """Return the permissions required to subscribe to these event patterns, or to read these types.
+
+    A pattern that matches no registered type needs the permissions of the types that it resembles, because it
+    would receive their misspelled events.
+    """
+    sensitive = [definition for definition in _types.values() if definition.permission]
+    if not sensitive:
+        return frozenset()
+    unknown = [pattern for pattern in patterns if pattern not in _types and not match_event_types([pattern])]
+    resembled = [
+        definition
+        for definition in sensitive
+        if any(
+            respell_pattern(pattern, definition.name)
+            if pattern.endswith(WILDCARDS)
+            else definition.name in (get_intended_types(pattern) or ())
+            for pattern in unknown
+        )
+    ]
+    required = (*match_event_types(patterns, sensitive), *resembled)
+    return frozenset(definition.permission for definition in required if definition.permission)
 
 
 def build_lock_entries(redactions: Redactions) -> dict[str, dict[str, Any]]:

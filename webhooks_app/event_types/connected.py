@@ -1,36 +1,16 @@
 """The event types of the models that were passed to `connect_model()`."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 from ..core.events.changed_fields import PREVIOUS
 from ..core.schemas.examples import build_example
 from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
-from . import EventType, event_type, event_types, get_event_type, register_generated_type
+from . import EventType, event_type, event_types, get_event_type, omit_passwords, register_generated_type
+from .connections import Connection, connections
 from .schemas import build_schema, compile_schema, types_without_aliases
-
-
-class Connection(Protocol):
-    """The arguments of one `connect_model()` call."""
-
-    @property
-    def events(self) -> Mapping[str, str]:
-        """The event type for each kind of change."""
-
-    @property
-    def has_tenant(self) -> bool:
-        """Whether the events can have a tenant. Otherwise, only platform endpoints receive them."""
-
-
-# The connection of each model. The `connect` package fills it.
-connections: dict[Any, Connection] = {}
-
-
-def list_model_event_types() -> set[str]:
-    """Return the names of the types that the connections emit."""
-    return {name for connection in connections.values() for name in connection.events.values()}
 
 
 def list_offered_types(*, is_platform: bool) -> list[EventType]:
@@ -66,14 +46,14 @@ def describe_by_field_names(name: str, model: Any) -> None:
         title=existing.title,
         version=existing.version,
         schema=model,
-        personal=existing.personal,
+        personal=existing.own_personal,
         previous_schemas=existing.previous_sources,
         retired=existing.retired,
     )
 
 
 def register_connected_type(
-    name: str, build_serializer: Callable[[], Any] | None, *, has_previous: bool
+    name: str, connection: Connection, build_serializer: Callable[[], Any] | None, *, has_previous: bool
 ) -> None:
     """Register a type with the schema of a DRF serializer, or without a schema if there is no serializer.
 
@@ -84,14 +64,14 @@ def register_connected_type(
         return
     definition = EventType(name, is_generated=True)
     if build_serializer is not None:
-        definition = _add_schema(definition, build_serializer, has_previous=has_previous)
+        definition = _add_schema(definition, connection, build_serializer, has_previous=has_previous)
     if existing is not None and existing.schema != definition.schema:
         definition = EventType(name, is_generated=True)
     register_generated_type(definition)
 
 
 def _add_schema(
-    definition: EventType, build_serializer: Callable[[], Any], *, has_previous: bool
+    definition: EventType, connection: Connection, build_serializer: Callable[[], Any], *, has_previous: bool
 ) -> EventType:
     try:
         serializer = build_serializer()
@@ -103,6 +83,8 @@ def _add_schema(
             f"The schema of {definition.name} cannot be built from its serializer: {error!r}. "
             "Register the type with event_type() before you call connect_model()."
         ) from error
+    definition = omit_passwords(replace(definition, schema=schema), connection.list_password_paths())
+    schema = dict(definition.schema or {})
     example = build_example(normalize(schema))
     if has_previous:
         if isinstance(example, dict) and example:

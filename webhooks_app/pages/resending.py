@@ -8,7 +8,7 @@ from django.utils.translation import gettext_lazy as _
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.visible import get_forbidden_types
+from ..actions.access.visible import select_forbidden_types
 from ..actions.deliveries.attempt import check_event_sendable, is_gap_notice
 from ..actions.deliveries.replay import SkippedEvent
 from ..core.states import EVENT_CANCELLED, SUPERSEDED
@@ -45,7 +45,7 @@ def explain_unsendable_event(actor: Actor, delivery: Delivery) -> str:
         return str(SKIP_REASON_LABELS["event_unavailable"])
     if is_gap_notice(delivery):
         return gettext("This is a notice about missed events. Resend those events instead.")
-    if delivery.event.type in get_forbidden_types(actor):
+    if select_forbidden_types(actor, [delivery.event.type]):
         return gettext("You do not have permission to send events of this type.")
     try:
         check_event_sendable(actor, delivery)

@@ -18,7 +18,7 @@ from webhooks_app.actions.endpoints import debounce
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause, resume
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.event_types.connected import connections
+from webhooks_app.event_types.connections import connections
 from webhooks_app.models import Delivery, EndpointState, Event, OutboxEntry
 from webhooks_app.pipeline.delays import release
 from webhooks_app.pipeline.statistics.totals import DEAD, read_totals

@@ -31,7 +31,7 @@ def restored_process_state():
     lists = [(registry, list(registry)) for registry in (handlers._entries, listeners._listeners)]
     for limiter in find_log_limiters(len(sys.modules)):
         limiter.clear()
-    event_types._compared_names.clear()
+    event_types.clear_caches()
     cache.clear()
     memory.forget()
     yield

@@ -4,7 +4,7 @@ Looking up an object outside the scope raises the same NotFound error as looking
 exist. A sensitive event type is an event type that was registered with a `permission`.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import Any, Final, TypeVar
 from uuid import UUID
@@ -230,12 +230,17 @@ def find_forbidden_pending_types(actor: Actor, endpoint: Endpoint) -> set[str]:
     The result can include types that the endpoint no longer subscribes to. The query can be slow, so call
     this without holding locks.
     """
-    forbidden_types = get_forbidden_types(actor)
-    if not forbidden_types:
+    if not get_forbidden_types(actor):
         return set()
     pending = Delivery.objects.filter(endpoint=endpoint.pk, state=PENDING)
-    types = pending.filter(event__type__in=forbidden_types).order_by().values_list("event__type", flat=True)
-    return set(types.distinct())
+    return select_forbidden_types(actor, pending.order_by().values_list("event__type", flat=True).distinct())
+
+
+def select_forbidden_types(actor: Actor, names: Iterable[str]) -> set[str]:
+    """Return the types among `names` that the actor may not read, including misspelled sensitive types."""
+    if actor.is_operator:
+        return set()
+    return {name for name in set(names) if get_required_permissions([name]) - actor.permissions}
 
 
 def get_forbidden_types(actor: Actor) -> list[str]:
@@ -269,7 +274,7 @@ def find_unreadable_responses(actor: Actor, attempts: Collection[Attempt]) -> se
     """
     if find_missing_permissions(actor, ("view_attempt", VIEW_EVENT)):
         return {attempt.pk for attempt in attempts}
-    forbidden_types = get_forbidden_types(actor)
+    forbidden_types = select_forbidden_types(actor, (attempt.event_type for attempt in attempts))
     hidden_ids = {attempt.pk for attempt in attempts if attempt.event_type in forbidden_types}
     if actor.scope != "partner":
         return hidden_ids

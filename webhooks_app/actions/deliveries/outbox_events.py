@@ -73,20 +73,20 @@ def _find_outbox_event(public_id: str) -> Event | None:
     for alias in conf.current().OUTBOX_DATABASES:
         entry = None
         with skip_if_unavailable(alias):
-            entry = OutboxEntry.objects.using(alias).filter(event_id=public_id).first()
+            entry = OutboxEntry.objects.using(alias).filter(event_id=public_id).defer("body").first()
             unread_aliases.remove(alias)
         if entry is not None and entry.type != BROADCAST_TYPE:
             tenant_id = entry.tenant_id
             partner_id = None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id)
-            return _build_event(alias, entry, partner_id, body=bytes(entry.body))
+            return _build_event(alias, entry, partner_id)
     if unread_aliases:
         raise PayloadsUnavailable("a database that may have this event is temporarily unavailable")
     return None
 
 
-def _build_event(alias: str, entry: OutboxEntry, partner_id: str | None, body: bytes | None = None) -> Event:
+def _build_event(alias: str, entry: OutboxEntry, partner_id: str | None) -> Event:
     values = {name: getattr(entry, name) for name in _SHARED_COLUMNS}
-    return Event(public_id=entry.event_id, partner_id=partner_id, outbox_alias=alias, body=body, **values)
+    return Event(public_id=entry.event_id, partner_id=partner_id, outbox_alias=alias, **values)
 
 
 def is_event_visible(actor: Actor, event: Event) -> bool:

@@ -32,7 +32,7 @@ from ...db.keyset import InArray
 from ...models import Event
 from ...models.search_key import NumberSuffix, SearchKey, match_exactly
 from ..access.actor import VIEW_EVENT, Actor, find_missing_permissions
-from ..access.visible import get_forbidden_types, visible_events
+from ..access.visible import get_forbidden_types, select_forbidden_types, visible_events
 
 # A word with more matches than this is so common that scanning the newest rows finds it faster.
 MAX_INDEX_MATCHES: Final = 500
@@ -81,7 +81,9 @@ def readable_events(actor: Actor) -> QuerySet[Event]:
 
 def get_readable_event_ids(actor: Actor, events: Iterable[Event]) -> set[int]:
     """Return the primary keys of the events that the actor may read."""
-    keys = {event.pk for event in events}
+    types = {event.pk: event.type for event in events}
+    forbidden = select_forbidden_types(actor, types.values())
+    keys = {key for key, name in types.items() if name not in forbidden}
     return set(readable_events(actor).filter(pk__in=keys).values_list("pk", flat=True))
 
 

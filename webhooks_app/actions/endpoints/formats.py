@@ -21,7 +21,7 @@ from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.validation import InvalidValue, check_choice
 from ...destinations.extensions import get_formats
-from ...event_types import event_types, get_schema_versions, match_event_types
+from ...event_types import get_schema_versions, list_protected_types, match_event_types
 from ...models import Endpoint
 
 THIN, FAT, SNAPSHOT = PAYLOAD_MODES = ("thin", "fat", "snapshot")
@@ -125,8 +125,8 @@ def clean_paths(name: str, max_count: int, value: object) -> list[str]:
 
 
 def list_personal_fields() -> list[str]:
-    """Return all registered personal fields, in the form `order.paid:customer.email`."""
-    return [f"{each.name}:{path}" for each in event_types() for path in each.personal]
+    """Return all personal fields, in the form `order.paid:customer.email`."""
+    return [f"{each.name}:{path}" for each in list_protected_types() for path in each.personal]
 
 
 def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
@@ -181,7 +181,7 @@ def _list_requested_personal_fields(mode: str, events: Sequence[str], fields: Se
     """Return the personal fields that these settings ask for. A wildcard does not ask for a retired type."""
     return [
         f"{definition.name}:{path}"
-        for definition in match_event_types(events)
+        for definition in match_event_types(events, list_protected_types())
         if mode != THIN and (definition.name in events or not definition.retired)
         for path in definition.current_personal
         if mode == FAT or any(_paths_overlap(path, field) for field in fields)

@@ -12,7 +12,7 @@ from ...models import Endpoint, Event
 from ...pipeline.events.filters import FilterInput
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.quotas import limit_query_time
-from ..access.visible import get_endpoint, get_forbidden_types, require_event_access
+from ..access.visible import get_endpoint, get_forbidden_types, require_event_access, select_forbidden_types
 from ..deliveries.eligible import EligibleEvents, get_partner_id, has_payload
 from ..deliveries.filtering import explain_rejection, load_filter_inputs
 from .declarations import FIELDS
@@ -74,6 +74,8 @@ def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str,
     rows = rows.exclude(type__in=get_forbidden_types(actor)).defer("body").order_by(*order)
     with limit_query_time(actor, "filter"):
         events = [event for event in rows[:MAX_EVENTS] if eligible.is_retained(event)]
+        misspelled_types = select_forbidden_types(actor, (event.type for event in events))
+        events = [event for event in events if event.type not in misspelled_types]
         eligible.prefetch(event.pk for event in events)
         inputs = dict(
             load_filter_inputs(alias, [event.pk for event in events if eligible.is_filtered_out(event.pk)])

@@ -157,7 +157,10 @@ class Event(serializers.Serializer):
 class EventDetail(Event):
     """An event with its data."""
 
-    data = serializers.SerializerMethodField(help_text="The payload. Null once it has been removed.")
+    data = serializers.SerializerMethodField(
+        help_text="The payload. For a tenant or partner, redacted fields are dropped or hashed as in "
+        "deliveries. Null once it has been removed."
+    )
 
     @extend_schema_field(OpenApiTypes.ANY)
     def get_data(self, event: EventRow) -> Any:

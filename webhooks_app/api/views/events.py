@@ -185,7 +185,7 @@ class EventViewSet(ApiViewSet):
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an event."""
         event = find_event(self.actor, id)
-        body = load_body(event)
+        body = load_body(self.actor, event)
         # A large event counts as several requests toward the rate limit.
         if extra_requests := len(body or b"") // BYTES_PER_REQUEST:
             CallerThrottle().count(self.request, self, extra_requests)

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from django.db.models import Model, QuerySet
+from django.utils.functional import LazyObject
 
 # The method that a save calls for each of its tables. It returns whether it has updated an existing row.
 SAVE_TABLE: Final = "_save_table"
@@ -39,6 +40,11 @@ def parse_table_write(args: Sequence[Any], kwargs: Mapping[str, Any]) -> TableWr
 def parse_updated_values(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[Any, Any]:
     """Return the value that a call of `DO_UPDATE` assigns to each field."""
     return {field: value for field, _, value in (kwargs["values"] if "values" in kwargs else args[3])}
+
+
+def unwrap_lazy_object(value: Any) -> Any:
+    """Return what a lazy object, such as `request.user`, has loaded so far. Return other values unchanged."""
+    return vars(value).get("_wrapped") if issubclass(type(value), LazyObject) else value
 
 
 def get_relation_cache(instance: Model) -> dict[str, Any]:

@@ -37,6 +37,20 @@ def _select(value: Any, names: list[str]) -> Any:
     return _select(value[names[0]], names[1:]) if isinstance(value, dict) and names[0] in value else ...
 
 
+def find_omitted_values(complete: Any, sent: Any, paths: Collection[str]) -> dict[str, Any]:
+    """Return the value at each path that names a string, or a list of strings, that `sent` has lost."""
+    values = {path: _select(complete, path.split(".")) for path in paths}
+    return {
+        path: value
+        for path, value in values.items()
+        if _has_no_objects(value) and value != _select(sent, path.split("."))
+    }
+
+
+def _has_no_objects(value: Any) -> bool:
+    return all(map(_has_no_objects, value)) if isinstance(value, list) else not isinstance(value, dict)
+
+
 def find_previous_values(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, Any]:
     """Return the previous values of the changed top-level fields. A new field's is None."""
     return {

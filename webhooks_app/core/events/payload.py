@@ -5,11 +5,15 @@ A path consists of field names separated by dots. At a list, the rest of the pat
 
 The path `a.b` matches both the nested field and a key that is literally named "a.b". An ambiguous path in
 `without` or `redact` therefore withholds both values.
+
+A path also leads into a string that contains JSON text. If a rule changes that text, it stays a string.
 """
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
+from json import JSONDecodeError
 from typing import Any, Final
 
 from ..json.numbers import ExactEncoder, HashingEncoder, NumberParser, loads_exact
@@ -20,6 +24,10 @@ from .changed_fields import PREVIOUS
 _REMOVED: Final = object()
 # The JSON of the scalars that disclose nothing.
 _EMPTY_SCALARS: Final = frozenset({b"null", b'""'})
+# The start of JSON text that can contain a field. Text that was encoded twice starts with a quote.
+_JSON_TEXT_START: Final = re.compile(r'\ufeff?\s*[{\["]')
+# The end of a key in JSON text, as it appears in an encoded string.
+_KEY_IN_JSON_TEXT: Final = re.compile(rb'\\"(?: |\\+[nrt])*:')
 
 DROP, HASH = "drop", "hash"
 
@@ -53,7 +61,7 @@ def apply_rules(
         return data
     parser = NumberParser()
     value = parser.parse(data)
-    if isinstance(value, dict) and PREVIOUS in value:
+    if not isinstance(value, dict) or PREVIOUS in value:
         rules = extend_to_previous_values(rules)
 
     hashes = None if source is None else _collect_hashes(source, rules)
@@ -61,12 +69,10 @@ def apply_rules(
     def hash_value(item: Any) -> Any:
         if hashes is not None and _is_hashed_or_empty(item, hashes):
             return item
-        return compute_hash(
-            encode_unchecked(item, HashingEncoder) if parser.found_exact else encode_unchecked(item)
-        )
+        return compute_hash(encode_unchecked(item, HashingEncoder))
 
     if rules.without:
-        value = _transform_paths(value, rules.without, lambda _: _REMOVED)
+        value = remove_paths(value, rules.without)
     if rules.only is not None:
         result = _select_paths(value, rules.only)
         value = {} if result is _REMOVED else result
@@ -76,6 +82,11 @@ def apply_rules(
     if rules.max_text is not None:
         value = _truncate_strings(value, rules.max_text)
     return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
+
+
+def remove_paths(value: Any, paths: frozenset[str]) -> Any:
+    """Return a copy of parsed JSON data without the fields at `paths`."""
+    return _transform_paths(value, paths, lambda _: _REMOVED)
 
 
 def _collect_hashes(redacted: bytes, rules: Rules) -> set[bytes]:
@@ -153,6 +164,8 @@ def _may_change(data: bytes, rules: Rules) -> bool:
     if rules.only is not None or rules.max_text is not None:
         return True
     paths = (*rules.without, *(path for path, _ in rules.redact))
+    if paths and _KEY_IN_JSON_TEXT.search(data):  # JSON text can spell a name with escape sequences.
+        return True
     # Search for the last name of each path, as JSON. The opening quote is left out, because the name can also
     # be the end of a dotted key.
     return any(encode_unchecked(path.rpartition(".")[2])[1:] in data for path in paths)
@@ -170,11 +183,13 @@ def _transform_paths(
     """Return a copy of `value` with `change` applied at each path."""
     if isinstance(value, list):
         return [_transform_paths(item, paths, change, prefix) for item in value]
+    if isinstance(value, str) and _JSON_TEXT_START.match(value):
+        return _transform_text(value, paths, change, prefix)
     if not isinstance(value, dict):
         return value
     result = {}
     for name, item in value.items():
-        path = prefix + name
+        path = f"{prefix}{name}"
         if path in paths:
             item = change(item)
         elif f"{path}." in _get_prefixes(paths):
@@ -182,6 +197,18 @@ def _transform_paths(
         if item is not _REMOVED:
             result[name] = item
     return result
+
+
+def _transform_text(text: str, paths: frozenset[str], change: Callable[[Any], Any], prefix: str) -> str:
+    """Apply `change` inside JSON text. Other text, and text without the paths, is returned unchanged."""
+    try:
+        value = NumberParser(strict=False).parse(text.removeprefix("\ufeff"))
+        result = _transform_paths(value, paths, change, prefix)
+        return text if result == value else ExactEncoder(separators=(",", ":")).encode(result)
+    except JSONDecodeError:
+        return text
+    except (RecursionError, ValueError):  # The text is JSON that exceeds a limit, and may have the fields.
+        return ""
 
 
 def _select_paths(value: Any, paths: frozenset[str], prefix: str = "") -> Any:

@@ -9,22 +9,42 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
+from ..matching.subscriptions import WILDCARDS
+
 _WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+")
+_SEPARATOR: Final = re.compile(r"[./:]")
 # Shorter words, such as the regions `us` and `uk`, differ by one letter on purpose.
 MIN_WORD_LENGTH: Final = 3
 # Two edits count as a typo only after this many equal letters. Otherwise, they can be a prefix such as "un".
 MIN_COMMON_PREFIX_LENGTH: Final = 2
 
 
-def find_intended_type(name: str, known_names: Iterable[str]) -> str | None:
-    """Return the known name that `name` most closely resembles, or None if it resembles none."""
+def list_intended_types(name: str, known_names: Iterable[str]) -> list[str]:
+    """Return the known names that `name` resembles, the closest first."""
     words = _split_words(name)
     matches = (
         (edit_count, known_name)
         for known_name in known_names
         if (edit_count := _count_typos(words, _split_words(known_name))) is not None
     )
-    return min(matches, default=(0, None))[1]
+    return [known_name for _, known_name in sorted(matches)]
+
+
+def find_intended_type(name: str, known_names: Iterable[str]) -> str | None:
+    """Return the known name that `name` most closely resembles, or None if it resembles none."""
+    return next(iter(list_intended_types(name, known_names)), None)
+
+
+@lru_cache(maxsize=4_096)
+def respell_pattern(pattern: str, name: str) -> str | None:
+    """Return a pattern as `name` spells it, or None if the name does not resemble the pattern.
+
+    For example, `orders.paid` spells `order.*` as `orders.*`, and `order.paid` as `orders.paid`.
+    """
+    if not pattern.endswith(WILDCARDS):
+        return name if find_intended_type(name, [pattern]) else None
+    prefixes = (name[: separator.end()] for separator in _SEPARATOR.finditer(name))
+    return next((f"{prefix}*" for prefix in prefixes if find_intended_type(prefix, [pattern])), None)
 
 
 @lru_cache(maxsize=4_096)

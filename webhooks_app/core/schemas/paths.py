@@ -5,6 +5,7 @@ At a list, the rest of a path applies to the list's items.
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
+from copy import deepcopy
 from typing import Any, Final, TypeAlias
 
 from .refs import CHOICES, DEFS, ROOT, Schema, map_subschemas, resolve, unique_name, with_definitions
@@ -19,7 +20,25 @@ _SAME_PATH_LISTS: Final = (*CHOICES, "prefixItems")
 
 def contains_path(root: Schema, path: str, *, start: Any = None) -> bool:
     """Return whether the schema, or its subschema `start`, declares a property at `path`."""
-    pending: list[tuple[Any, str]] = [(root if start is None else start, path)]
+    return any(_iter_declarations(root, path, root if start is None else start))
+
+
+def remove_properties(root: Schema, paths: Collection[str]) -> dict[str, Any]:
+    """Return a schema that does not declare the properties at `paths`.
+
+    A definition along a path is changed for all its uses, so a recursive one loses the property at any depth.
+    """
+    result = deepcopy(dict(root))
+    for path in paths:
+        for node, name in list(_iter_declarations(result, path, result)):
+            node["properties"].pop(name, None)
+            drop_requirements(node, frozenset([name]))
+    return result
+
+
+def _iter_declarations(root: Schema, path: str, start: Any) -> Iterator[tuple[Any, str]]:
+    """Yield each subschema that declares the property at `path`, with that property's name."""
+    pending: list[tuple[Any, str]] = [(start, path)]
     seen = set()
     for node, remaining_path in pending:
         if not isinstance(node, Mapping) or (id(node), remaining_path) in seen:
@@ -27,7 +46,7 @@ def contains_path(root: Schema, path: str, *, start: Any = None) -> bool:
         seen.add((id(node), remaining_path))
         properties = node.get("properties", {})
         if properties.get(remaining_path, False) is not False:
-            return True
+            yield node, remaining_path
         pending += [
             (child, child_path)
             for name, child in properties.items()
@@ -39,7 +58,6 @@ def contains_path(root: Schema, path: str, *, start: Any = None) -> bool:
         ]
         if "$ref" in node:
             pending.append((resolve(node["$ref"], root), remaining_path))
-    return False
 
 
 def iter_paths(root: Schema) -> Iterator[str]:

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 
-from ...event_types import EventType, get_event_type, match_event_types
+from ...event_types import EventType, get_event_type, list_protected_types, match_event_types
 from ...event_types.schemas import has_path
 from ...models import Endpoint
 from .finding import Finding, warning
@@ -34,7 +34,7 @@ def check_opt_ins() -> Iterator[Finding]:
 
 
 def _find_missing_opt_ins(events: tuple[str, ...], opt_ins: tuple[str, ...]) -> Iterator[str]:
-    for definition in match_event_types(events):
+    for definition in match_event_types(events, list_protected_types()):
         for path in () if definition.retired else definition.current_personal:
             field = f"{definition.name}:{path}"
             if field not in opt_ins and any(_may_be_old_name(opt_in, definition, path) for opt_in in opt_ins):

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from ...core.matching.debounce import Decision, Member, decide_members, get_debounce_key, infer_row_key
 from ...core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
 from ...db.transactions import Tx
-from ...event_types.connected import list_model_event_types
+from ...event_types.connections import list_model_event_types
 from ...models import Delivery
 from ...models.delivery import DELAYED
 from ..deliveries.ending import withdraw

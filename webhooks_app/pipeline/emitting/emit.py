@@ -25,7 +25,13 @@ from ...core.text.untrusted import sanitize_name
 from ...db.dialect import Fragment, get_column_types
 from ...db.mysql.session import roll_back_on_error
 from ...db.transactions import Tx, open_cursor
-from ...event_types import add_schema_version, get_event_type, warn_if_misspelled, warn_if_retired
+from ...event_types import (
+    add_schema_version,
+    get_event_type,
+    get_personal_paths,
+    warn_if_misspelled,
+    warn_if_retired,
+)
 from ...exceptions import EventTooLarge, InvalidEvent
 from ...models import OutboxEntry
 from ...runtime.ids import new_id
@@ -72,6 +78,8 @@ class Draft:
     # The names of all model classes that can represent the owner, such as a model and its child models.
     # Events share one sequence, whichever of these classes the caller passes.
     owner_kinds: tuple[str, ...] = ()
+    # The serializer, pydantic model or dataclass that has built the data. Its personal fields apply.
+    schema_class: Any = None
 
     @property
     def key(self) -> EventKey | None:
@@ -271,12 +279,12 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
         )
     if _looks_like_json_text(draft.data) and _warnings.allow(f"text={draft.type}"):
         logger.warning(
-            "The data of an event of type %s looks like JSON text. It is sent as one string, so REDACT and "
-            "filters do not apply to its fields. Pass a dict or a list instead.",
+            "The data of an event of type %s looks like JSON text. It is sent as one string, so filters do "
+            "not apply to its fields. Pass a dict or a list instead.",
             draft.type,
         )
     if settings.VALIDATE_EVENTS != "off":
-        warn_if_misspelled(draft.type)
+        warn_if_misspelled(draft.type, settings.REDACT)
         _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
     return parts
 
@@ -321,10 +329,8 @@ def to_json_value(value: object) -> Any:
 def build_attributes(draft: Draft) -> str | None:
     """Return the attributes to store, with the current schema version and personal fields of the type."""
     attributes = add_schema_version(draft.type, draft.attributes)
-    definition = get_event_type(draft.type)
-    if definition is None or not definition.personal:
-        return attributes
-    return add_personal_fields(attributes, definition.personal)
+    personal = get_personal_paths(draft.type, draft.schema_class)
+    return add_personal_fields(attributes, personal) if personal else attributes
 
 
 def _join_body(parts: tuple[bytes, bytes], number: int | None) -> bytes:

@@ -16,6 +16,7 @@ from ...core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...db.tenancy import MIN_RETENTION, RetentionLookup
+from ...event_types.sources import get_schema_class
 from ...exceptions import InvalidEvent
 from ...runtime.logs import LogLimiter
 from .deduplication import EventKey
@@ -62,6 +63,7 @@ def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime
         path=path,
         type=_clean_type(values["type"]),
         data=values["data"],
+        schema_class=get_schema_class(values["data"]),
         tenant_id=(tenant_id := _clean_reference("tenant", values.get("tenant"))),
         identity_id=_clean_reference("identity", values.get("identity")),
         owner=_clean_owner(owner),

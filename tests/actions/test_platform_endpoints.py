@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.support.actions.builders import URL, partner, tenant
+from tests.support.actions.builders import URL, make_delivery, make_event, partner, tenant
 from tests.support.api.client import Api, errors
-from webhooks_app import endpoints
+from webhooks_app import endpoints, event_type
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.python_caller import SYSTEM_ACTOR
-from webhooks_app.exceptions import InvalidRequest
-from webhooks_app.models import Endpoint
+from webhooks_app.exceptions import InvalidRequest, NotFound
+from webhooks_app.models import Endpoint, OutboxEntry
 
 pytestmark = pytest.mark.django_db
 
@@ -65,3 +65,22 @@ def test_platform_key_cannot_leave_the_owner_blank(fields):
     api = Api(create_api_key(SYSTEM_ACTOR, scope="platform", permissions=PERMISSIONS).key)
     assert errors(api.post("/webhooks", {"url": URL, "events": ["*"], **fields}))
     assert not Endpoint.objects.exists()
+
+
+def test_customer_without_events_write_sends_nothing_to_the_platform(configure):
+    configure(TESTING=True, DESTINATIONS=["memory"])
+    event_type("order.shipped")
+    customer = tenant(permissions={"webhooks:manage"})
+    platform = endpoints.create(URL, ["*"], platform=True).endpoint
+    own = endpoints.create("memory://localhost/own", ["*"], actor=customer).endpoint
+    event = make_delivery(own, make_event(body=b'{"data":{}}'), state="delivered").event
+
+    endpoints.test(own, event_type="order.shipped", actor=customer)
+    endpoints.replay(own, [event.public_id], webhook_id="new", actor=customer)
+    with pytest.raises(NotFound):
+        endpoints.replay(own, [event.public_id], to=platform, actor=customer)
+    with pytest.raises(NotFound):
+        endpoints.update(own, dead_letter_to=platform, actor=customer)
+
+    assert not platform.deliveries.exists()
+    assert not OutboxEntry.objects.filter(dispatched_at=None).exists()

@@ -115,8 +115,8 @@ def staff_api(tenants: None) -> Callable[..., Client]:
 def send(client: Client, call: Call) -> Any:
     ids = ids_of(rows.endpoint("a"))
     path = call.path.format(id=ids.get(call.noun, ""))
-    # Staff users have no portal of their own.
-    body = {"tenant_id": "a"} if call.operation == "createPortalLink" else call.body
+    needs_owner = call.operation in ("createPortalLink", "createWebhook")
+    body = {**call.body, "tenant_id": "a"} if needs_owner else call.body
     return Api(client=client).send(call.method, path, body, call.media_type)
 
 

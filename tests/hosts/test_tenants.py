@@ -1,5 +1,6 @@
 """django-tenants on psycopg2, without any extra."""
 
+import json
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -18,6 +19,16 @@ from .host import (
 from .scenarios import Scenarios
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
+
+# Sessions stay in the public schema, so that every domain knows every session.
+USER_APPS = "shop,django.contrib.auth,django.contrib.contenttypes,django.contrib.admin"
+OPERATOR_ACCESS = {"operator": "all", "link of an operator": True, "link of a former operator": False}
+CUSTOMER_ACCESS = {
+    "customer": "none",
+    "customer's own admin": True,
+    "customer at the public schema": "none",
+    "link of a namesake": False,
+}
 
 
 @pytest.fixture(scope="module")
@@ -44,6 +55,22 @@ class TestTenants(Scenarios):
     def test_listing_the_app_in_tenant_apps_is_an_error(self, host: Host):
         with pytest.raises(CommandFailed, match=r"(?s)E017.*TENANT_APPS"):
             host.manage("check", TENANT_APPS="shop,webhooks_app")
+
+    @pytest.mark.parametrize(
+        ("schema", "environment", "expected"),
+        [
+            ("shared_users", {}, {**OPERATOR_ACCESS, "operator at the tenant": "all"}),
+            (
+                "both_users",
+                {"TENANT_APPS": USER_APPS},
+                {**OPERATOR_ACCESS, **CUSTOMER_ACCESS, "operator at the tenant": "none"},
+            ),
+            ("own_users", {"TENANT_APPS": USER_APPS, "UNSHARED_APPS": USER_APPS}, CUSTOMER_ACCESS),
+        ],
+    )
+    def test_only_staff_of_the_public_schema_operate_the_app(self, host: Host, schema, environment, expected):
+        results = json.loads(host.manage("visit_as_staff", schema, **environment))
+        assert results == {**expected, "customer's portal": True}
 
     def test_error_codes_of_psycopg2_are_recognized(self, host: Host):
         with pytest.raises(CommandFailed, match=r"transactions\.StatementTimeout"):

@@ -5,7 +5,7 @@ The ModelAdmins read from the delivery database, which is the one that the DATAB
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
-from functools import cached_property, reduce
+from functools import cached_property, reduce, wraps
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from django.apps import apps
@@ -13,11 +13,11 @@ from django.contrib import admin, messages
 from django.contrib.admin import ShowFacets
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.views.main import ORDER_VAR, ChangeList
-from django.core.exceptions import ValidationError
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.core.paginator import Paginator
 from django.db import connections
 from django.db.models import Q, QuerySet
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, HttpResponseRedirect
 from django.template.defaultfilters import pluralize
 from django.urls import URLPattern
 from django.utils.html import format_html
@@ -29,6 +29,7 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 from .. import conf
 from ..actions.access.actor import APP_LABEL, VIEW_EVENT, Actor
 from ..actions.access.actor import staff_actor as build_staff_actor
+from ..actions.access.staff import has_tenant_staff
 from ..core.pull import QUEUED
 from ..core.text.readable import make_readable
 from ..core.text.search import normalize_id, split_words
@@ -39,7 +40,7 @@ from ..pages import texts
 from . import display
 from .columns import CommonColumns
 from .customer_names import CustomerNames
-from .language import english_view
+from .language import View, english_view
 
 if TYPE_CHECKING or not apps.is_installed("unfold"):
     ModelAdmin = admin.ModelAdmin
@@ -240,6 +241,16 @@ class BoundedChangeList(ChangeList):
         return rows.filter(condition)
 
 
+def _reject_tenant_staff(view: View) -> View:
+    @wraps(view)
+    def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
+        if has_tenant_staff():
+            raise PermissionDenied("Only staff of the public schema can manage webhooks.")
+        return view(request, *args, **kwargs)
+
+    return wrapper
+
+
 class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
     """Base admin for a potentially large table in the delivery database."""
 
@@ -262,6 +273,18 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
         css = {"all": ["webhooks_app/admin.css"]}
         js = ["webhooks_app/admin_language.js", "webhooks_app/busy.js"]
 
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        """Hide the app from a tenant's own staff."""
+        return not has_tenant_staff() and super().has_module_permission(request)
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Reject a tenant's own staff in views that are not among `urls`, such as the site's autocomplete."""
+        return not has_tenant_staff() and self.may_view(request, obj)
+
+    def may_view(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Return whether the user has the Django permission that viewing requires."""
+        return super().has_view_permission(request, obj)
+
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
         """Return the user's permissions, or an empty dict to hide the model from menus."""
         may_view_overview = request.user.has_perm(f"{APP_LABEL}.view_endpoint")
@@ -278,7 +301,7 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
         """
         patterns: list[URLPattern] = self.get_urls()
         for pattern in patterns:
-            view = english_view(pattern.callback, self.admin_site)
+            view = english_view(_reject_tenant_staff(pattern.callback), self.admin_site)
             pattern.callback = sensitive_variables()(sensitive_post_parameters()(view))
             pattern.callback._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
         return patterns

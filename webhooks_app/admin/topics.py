@@ -47,7 +47,7 @@ class TopicsAdmin(ReadOnlyAdmin):
         """Hide the model from menus unless TOPIC_SOURCES is set."""
         return super().get_model_perms(request) if _has_sources() else {}
 
-    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+    def may_view(self, request: HttpRequest, obj: Any = None) -> bool:
         """Return whether the user can view or change endpoints."""
         return any(request.user.has_perm(f"{APP_LABEL}.{action}_endpoint") for action in ("view", "change"))
 

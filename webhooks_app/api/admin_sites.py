@@ -7,6 +7,8 @@ from django.contrib import admin
 from django.http import HttpRequest
 from django.urls import URLResolver, get_resolver, get_urlconf
 
+from ..actions.access.staff import has_tenant_staff
+
 
 def has_admin_access(request: HttpRequest) -> bool:
     """Return whether the request passes ``has_permission()`` on every admin site that protects the app.
@@ -15,8 +17,10 @@ def has_admin_access(request: HttpRequest) -> bool:
     models. If no site registers such a model, all sites in the URLconf are checked.
 
     A custom site can therefore add a requirement, such as a second factor. It cannot open the API to users
-    whom the default site rejects.
+    whom the default site rejects. A tenant's own staff never have access.
     """
+    if has_tenant_staff():
+        return False
     if not apps.is_installed("django.contrib.admin") or not admin.site.has_permission(request):
         return False
     # Middleware can serve the API from a different URLconf than the one that contains the admin.

@@ -16,6 +16,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.models import Model
 
 from ..db.broken_transactions import require_intact_transaction
+from ..db.schemas import activate_tenant, get_active_tenant, get_schema
 from .bindings import CREATED, UPDATED, Binding, rank_bindings
 from .history import (
     TransactionHistory,
@@ -28,7 +29,6 @@ from .history import (
 from .instances import lock_row
 from .recording import Change, has_open_event, prepare_change, record_change
 from .relations import get_concrete_model
-from .schemas import activate_tenant, get_active_tenant, get_schema
 
 _BROKEN_BY_RECEIVER: Final = (
     "A signal receiver caught a database error, or broke the transaction in another way, so the write was "

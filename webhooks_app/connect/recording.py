@@ -23,6 +23,7 @@ from django.utils import timezone
 from ..conf import InvalidSetting, current, require_valid
 from ..core.json.numbers import loads_exact
 from ..db.routers import SUPPORTED_VENDORS
+from ..db.schemas import get_schema
 from ..events import record_drafts
 from ..pipeline.emitting.emit import Draft, replace_data, serialize
 from ..pipeline.emitting.sequences import base_model
@@ -35,7 +36,6 @@ from .hidden_rows import report_missing_row
 from .history import TransactionHistory
 from .instances import load_row
 from .relations import get_concrete_model
-from .schemas import get_schema
 from .snapshots import (
     EXCLUDED,
     Occasion,

@@ -11,6 +11,7 @@ from django.db import router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
 
+from ..db.schemas import get_schema
 from . import changes
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
 from .history import defers_every_transaction, finally_unless_rolled_back, is_abandoned, is_in_transaction
@@ -19,7 +20,6 @@ from .internals.models import parse_table_write
 from .internals.signals import list_receivers
 from .recording import Change, record_change
 from .relations import can_outlive_related_rows, get_concrete_model
-from .schemas import get_schema
 from .snapshots import read_stored_rows, suppress_serializer_errors
 
 logger = logging.getLogger("webhooks_app.pipeline")

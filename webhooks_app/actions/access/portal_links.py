@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final, cast
 
-from django.contrib.auth import get_user_model
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
 
@@ -51,6 +50,7 @@ from .api_keys import (
     select_active_keys,
     select_active_links,
 )
+from .staff import get_shared_user
 
 PREFIX: Final = LINK_PREFIX
 # The cookie that holds the secret of a link's session.
@@ -243,7 +243,7 @@ def _find_valid_link(credential: str) -> ApiKey | None:
 
 def _is_active_user(user_id: str) -> bool:
     try:
-        return bool(get_user_model()._default_manager.get(pk=user_id).is_active)
+        return bool(get_shared_user(user_id).is_active)
     except (ObjectDoesNotExist, ValidationError, ValueError):
         # ACTOR_RESOLVER can return staff actors that are not Django users.
         return conf.current().ACTOR_RESOLVER is not None

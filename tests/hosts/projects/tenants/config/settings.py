@@ -4,7 +4,7 @@ from .base import *  # noqa: F403
 from .base import DATABASES, INSTALLED_APPS, MIDDLEWARE, WEBHOOKS, env
 
 INSTALLED_APPS = ["django_tenants", "customers", *INSTALLED_APPS]
-SHARED_APPS = [app for app in INSTALLED_APPS if app != "shop"]
+SHARED_APPS = [app for app in INSTALLED_APPS if app not in env.list("UNSHARED_APPS", default=["shop"])]
 TENANT_APPS = env.list("TENANT_APPS", default=["shop"])
 TENANT_MODEL = "customers.Customer"
 TENANT_DOMAIN_MODEL = "customers.Domain"

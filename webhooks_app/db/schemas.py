@@ -39,3 +39,15 @@ def activate_tenant(tenant: Any, using: str) -> Iterator[None]:
         yield
     finally:
         connection.set_tenant(previous)
+
+
+@contextmanager
+def activate_shared_schema(using: str) -> Iterator[None]:
+    """Run a block in the public schema. This requires django-tenants."""
+    connection: Any = connections[using]
+    previous = connection.tenant
+    connection.set_schema_to_public()
+    try:
+        yield
+    finally:
+        connection.set_tenant(previous)

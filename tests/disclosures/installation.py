@@ -125,7 +125,7 @@ class Installation:
         }
 
     def respond(self, post):
-        """Fail each first attempt, and repeat the request in the response, as error pages and redirects do."""
+        """Fail each first attempt. The response repeats the request, as error pages and redirects do."""
         name = self._name_receiver(post)
         if name == "token":
             token = {"access_token": self.values["OAuth token"], "token_type": "Bearer"}

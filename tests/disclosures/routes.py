@@ -47,7 +47,8 @@ def build_client(name):
             f"Bearer {create_key(scope or f'tenant:{name[:4]}', permission)}"
         )
     elif name.endswith("schema"):
-        customer = apps.get_model("customers.Customer").objects.create(schema_name="beta")
+        customer = apps.get_model("customers.Customer")(schema_name="beta")
+        customer.save(verbosity=0)
         client.defaults["HTTP_HOST"] = customer.domains.create(domain="beta.testserver").domain
         with customer:
             client.force_login(User.objects.create_superuser("owner"))

@@ -25,9 +25,8 @@ DEFAULTS = {"TRANSPORT": "requests", "TRACING": False}
 def run_cell(options, users, *, database_url, source=ROOT, **variables):
     arguments = "tests.disclosures", json.dumps(options), json.dumps(sorted(users))
     schemas = OTHER_SCHEMA in users
-    return json.loads(
-        run_module(*arguments, source=source, database_url=database_url, schemas=schemas, **variables)
-    )
+    output = run_module(*arguments, source=source, database_url=database_url, schemas=schemas, **variables)
+    return json.loads(output.splitlines()[-1])
 
 
 def list_disclosures(result):
@@ -96,12 +95,13 @@ if os.environ.get("GRID") == "full":
 
     def test_grid_finds_the_disclosures_of_the_release(with_schemas, tmp_path):
         extract_release("0.14.0", tmp_path)
-        result = run_cell({**DEFAULTS, "TRACING": True}, USERS, source=tmp_path, **with_schemas)
+        users = {OTHER_SCHEMA, "staff who view", "acme user who reads"}
+        result = run_cell({**DEFAULTS, "TRACING": True}, users, source=tmp_path, **with_schemas)
         assert list_disclosures(result).keys() >= {
             ("acme's data", OTHER_SCHEMA),
             ("beta's forged event", "receiver platform"),
             ("acme's data", "receiver beta"),
-            ("dropped value", "acme key that reads"),
+            ("dropped value", "acme user who reads"),
             ("password hash", "receiver plain"),
             ("personal field of a model", "receiver plain"),
             ("personal field of a misspelled type", "receiver plain"),

@@ -12,7 +12,7 @@ from tests.support.connect.fixtures import table_names, tables
 from tests.support.connect.model_events import events
 from tests.support.connect.models import Gift, Order, RushOrder, Tag
 from tests.support.manual import DOCS, find_example
-from webhooks_app import conf, connect_model, endpoints
+from webhooks_app import Actor, conf, connect_model, endpoints
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.api.routes import ROUTES_BY_NAME
 from webhooks_app.models import Endpoint, Partner, Tenant
@@ -136,3 +136,18 @@ def test_sample_values_are_listed_and_removed():
         cursor.execute(listing)
         assert cursor.fetchall() == []
         transaction.set_rollback(True)
+
+
+def test_endpoints_without_an_owner_are_listed(run_example, capsys):
+    endpoints.create(f"{URL}/acme", ["*"], tenant="acme")
+    platform, _ = endpoints.create(URL, ["*"], platform=True, description="Warehouse")
+    run_example("../CHANGELOG.md", "tenant_id=None, partner_id=None")
+    assert capsys.readouterr().out == f"{platform.public_id} {URL} Warehouse\n"
+
+
+def test_actions_of_staff_are_listed(run_example, capsys):
+    endpoint, _ = endpoints.create(URL, ["*"], tenant="acme")
+    endpoints.pause(endpoint, actor=Actor("staff", "7", "platform", permissions={"webhooks:manage"}))
+    run_example("../CHANGELOG.md", 'actor_kind="staff"')
+    (line,) = capsys.readouterr().out.splitlines()
+    assert " 7 webhook.paused " in line

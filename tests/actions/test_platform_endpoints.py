@@ -68,7 +68,7 @@ def test_platform_key_cannot_leave_the_owner_blank(fields):
 
 
 def test_customer_without_events_write_sends_nothing_to_the_platform(configure):
-    configure(TESTING=True, DESTINATIONS=["https", "memory"])
+    configure(DEV_RECEIVERS=True, DESTINATIONS=["memory"])
     event_type("order.shipped")
     customer = tenant(permissions={"webhooks:manage"})
     platform = endpoints.create(URL, ["*"], platform=True).endpoint

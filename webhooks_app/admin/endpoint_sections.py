@@ -10,6 +10,7 @@ from ..core.validation import InvalidValue
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, Section, Values
 from ..pages.endpoint_form.fields import LinesField, NumberField, SelectField, TextField
+from ..pages.endpoint_form.form import EndpointForm
 from ..pages.endpoint_form.retries import OverrideField, OverridesSection
 from ..pages.forms import TimestampField
 from .forms import TenantInput
@@ -53,6 +54,7 @@ class OwnerSection(Section[Endpoint]):
 class EndpointOwnerSection(OwnerSection):
     """The owner of a new endpoint. Sending every tenant's events to one URL must be an explicit choice."""
 
+    form: EndpointForm
     # Always validate this section, so that a request cannot skip the choice by omitting the fields.
     is_submitted = True
 

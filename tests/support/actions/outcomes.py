@@ -15,10 +15,10 @@ LARGE = {"data.total": {"$gte": 100}}
 
 
 def add(url="https://hooks.customer.com/in", types=("order.*",), **options):
-    """Create an endpoint, by default for the tenant acme."""
+    """Create an endpoint, by default for the tenant acme. `tenant=...` selects the platform."""
     if "partner" not in options:
         options.setdefault("tenant", "acme")
-    return endpoints.create(url, list(types), **options).endpoint
+    return endpoints.create(url, list(types), platform=options.get("tenant") is ..., **options).endpoint
 
 
 def record(number=1001, *, type="order.paid", data=None, tenant="acme", **options):

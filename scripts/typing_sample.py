@@ -8,7 +8,7 @@ from django.http import HttpResponse
 from django.utils.translation import gettext_lazy
 
 import webhooks_app
-from webhooks_app import agents, destinations, endpoints, event_type, inbound, receiving, topics
+from webhooks_app import agents, destinations, endpoints, event_type, inbound, topics
 from webhooks_app.extensions import BodyFormat, SignatureScheme
 from webhooks_app.inbound import WebhookRequest, webhook
 
@@ -57,7 +57,6 @@ def misspell_names() -> list[object]:
         agents.mpc,  # type: ignore[attr-defined]
         destinations.Brocker,  # type: ignore[attr-defined]
         inbound.verifi,  # type: ignore[attr-defined]
-        receiving.verifi,  # type: ignore[attr-defined]
         topics.Sorce,  # type: ignore[attr-defined]
     ]
 

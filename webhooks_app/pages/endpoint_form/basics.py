@@ -1,5 +1,7 @@
 """The section for an endpoint's URL and description."""
 
+from typing import TYPE_CHECKING
+
 from django import forms
 from django.utils.translation import gettext as _
 
@@ -11,10 +13,14 @@ from .base import Fields, Section, Values
 from .fields import PublicTextField, SecretField, TextField
 from .secrets import has_secret_url
 
+if TYPE_CHECKING:
+    from .form import EndpointForm
+
 
 class DestinationSection(Section[Endpoint]):
     """The URL and the description."""
 
+    form: "EndpointForm"
     template_name = "webhooks_app/forms/destination.html"
 
     def get_fields(self) -> Fields:

@@ -49,6 +49,7 @@ def test_new_value_outside_the_bounds_is_rejected(configure, overrides, path):
     [
         {"policy_overrides": STORED},
         {"policy_overrides": {**STORED, "total_timeout": 7}},
+        {"policy_overrides": {**STORED, "breaker": {"open_seconds": 5, "failures": 9}}},
         {"policy": "other"},
     ],
 )
@@ -61,7 +62,12 @@ def test_stored_value_can_be_written_back(api, stored, changes):
 
 @pytest.mark.parametrize(
     ("changes", "path"),
-    [({"waits": [1, 2, 61]}, "waits/0"), ({"jitter": 2}, "jitter"), ({"max_wait": 2}, "max_wait")],
+    [
+        ({"waits": [1, 2, 61]}, "waits/0"),
+        ({"jitter": 2}, "jitter"),
+        ({"max_wait": 2}, "max_wait"),
+        ({"breaker": {"open_seconds": 6}}, "breaker/open_seconds"),
+    ],
 )
 def test_stored_value_does_not_excuse_a_changed_one(stored, changes, path):
     with pytest.raises(InvalidRequest, match=f"policy_overrides/{path}: must be from"):

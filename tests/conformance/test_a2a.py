@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -213,3 +214,10 @@ def test_credentials_are_optional(consumer: Consumer, notify: Notify):
     )
     notify(status("WORKING"))
     assert "authorization" not in consumer.requests[0].headers
+
+
+def test_reader_gets_no_query_string(db: None, consumer: Consumer):
+    url = f"{consumer.url}?token=s3cr3t"
+    assert a2a.create(CLIENT, {"taskId": TASK, "url": url})["url"] == url
+    reader = replace(CLIENT, permissions={"webhooks:read"})
+    assert a2a.list_all(reader, {"taskId": TASK})["configs"][0]["url"] == f"{consumer.url}?********"

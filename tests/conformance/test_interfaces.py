@@ -85,7 +85,7 @@ CASES = [
     (VALID, {"policy": "exponential"}),
     (INVALID, {"policy": "slow"}),
     (VALID, {"policy_overrides": {"waits": [60, 120]}}),
-    (WARNED, {"policy_overrides": {"waits": [1, 60]}}),
+    (INVALID, {"policy_overrides": {"waits": [1, 60]}}),
     (INVALID, {"policy_overrides": {"waits": [-1]}}),
     (VALID, {"ordering": "fifo", "max_in_flight": 1}),
     (INVALID, {"ordering": "fifo", "max_in_flight": 2}),

@@ -156,3 +156,15 @@ def test_echoed_query_is_not_stored(registered: Endpoint, emit: Emit, consumer: 
     attempt = Attempt.objects.get()
     assert bytes(attempt.reply_body) == b"See /in/?********"
     assert ["Location", "/in/?********"] in attempt.reply_headers
+
+
+@pytest.mark.parametrize(
+    "echo", ["/login/?next=/in%3Ftoken%3D{}", "/in?lang=en&token={}", '{{"error": "invalid token {}"}}']
+)
+def test_echoed_token_is_not_stored(registered: Endpoint, emit: Emit, consumer: Consumer, echo: str):
+    text = echo.format(QUERY.decode())
+    consumer.answer(reply("302 Found", text.encode(), f"Location: {text}"))
+    emit()
+    attempt = Attempt.objects.get()
+    assert bytes(attempt.reply_body).decode() == echo.format("********")
+    assert ["Location", echo.format("********")] in attempt.reply_headers

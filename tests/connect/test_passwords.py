@@ -12,6 +12,7 @@ from django.contrib.auth.models import Group, User
 from django.core import serializers as django_serializers
 from django.db import models
 from django.forms import model_to_dict
+from django.http import HttpRequest
 from django.utils.functional import SimpleLazyObject
 from pydantic import AliasPath, BaseModel, BeforeValidator, Field
 from rest_framework import serializers
@@ -296,3 +297,43 @@ def test_password_of_another_model_stays(passwords, is_function):
     assert data["password"] == passwords[0]
     assert_omitted(data["owner"])
     assert is_function or "password" in event_types.get_event_type("created").schema["properties"]
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda context: UserSerializer(context["user"]).data,
+        lambda context: UserSerializer([context["user"]], many=True).data,
+        lambda context: UserSerializer(context["cache"]["user"]).data,
+        lambda context: {"password": context["user"].password},
+        lambda context: {"password": context["request"].user.password},
+    ],
+)
+def test_user_that_was_loaded_before_the_save(read):
+    user = User(username="ann", password=HASH)
+    request = HttpRequest()
+    request.user = SimpleLazyObject(lambda: user)
+    declared = {
+        "editor": serializers.SerializerMethodField(),
+        "get_editor": lambda self, _: read(self.context),
+    }
+    context = {"user": user, "request": request, "cache": {"user": User(username="bo", password=OTHER_HASH)}}
+    connect(build_serializer(Group, ["editor"], **declared), Group, context=context)
+    Group.objects.create(name="editors")
+    assert len(events()) == 1
+    assert "marker" not in str(events())
+
+
+def test_serializer_that_needs_its_context_and_returns_plain_data():
+    class Serializer(serializers.Serializer):
+        def __init__(self, *args, **kwargs):
+            super().__init__(*args, **kwargs)
+            self.language = self.context["language"]
+
+        @property
+        def data(self):
+            return {"language": self.language}
+
+    connect(Serializer, Group, context={"language": "de"})
+    Group.objects.create(name="editors")
+    assert events() == [("created", {"language": "de"})]

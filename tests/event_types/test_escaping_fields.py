@@ -6,8 +6,9 @@ from itertools import permutations
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.contrib.auth.models import Group
+from django.contrib.auth.models import Group, Permission
 from django.db import transaction
+from django.forms import model_to_dict
 from pydantic import BaseModel
 from rest_framework import serializers
 
@@ -282,3 +283,24 @@ def test_bytes_from_a_models_serializer():
     connect_model(Group, events={"created": "group.created"}, serializer=lambda _: json.dumps(DATA).encode())
     Group.objects.create(name="a")
     assert sent() == '{"id":1}'
+
+
+@pytest.mark.parametrize("is_connected_first", [False, True])
+@pytest.mark.parametrize("register_types", [False, True])
+@pytest.mark.parametrize("serializer", [GroupSerializer, model_to_dict])
+def test_types_of_a_connection_share_personal_fields_without_a_schema(
+    serializer, register_types, is_connected_first
+):
+    names = {"created": "group.created", "updated": "group.updated"}
+    steps = [
+        lambda: event_type("group.created", personal=["name"]),
+        lambda: connect_model(Group, events=names, serializer=serializer, register_types=register_types),
+    ]
+    for step in reversed(steps) if is_connected_first else steps:
+        step()
+    connect_model(Permission, events={"updated": "permission.updated"}, serializer=model_to_dict)
+    Group.objects.create(name="marker").save()
+    assert OutboxEntry.objects.latest("id").type == "group.updated"
+    assert "name" not in sent()
+    Permission.objects.earliest("pk").save()
+    assert "name" in sent()

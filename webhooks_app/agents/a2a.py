@@ -12,10 +12,11 @@ from uuid import uuid4
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from .. import conf
-from ..actions.access.actor import Actor
+from ..actions.access.actor import Actor, may_read_query_strings
 from ..actions.endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..actions.endpoints.references import is_reference
 from ..actions.endpoints.update import EXPIRED, update_endpoint
+from ..core.http.queries import mask_query
 from ..core.matching.subscriptions import FIFO
 from ..core.states import PENDING
 from ..db import transactions
@@ -119,7 +120,7 @@ def create(actor: Actor, params: Json, *, lifetime: timedelta = DEFAULT_LIFETIME
         raise InvalidRequest(
             [(_get_a2a_field(path, list(headers)), message) for path, message in error.errors]
         ) from None
-    return _serialize_configs([endpoint])[0]
+    return _serialize_configs(actor, [endpoint])[0]
 
 
 def get(actor: Actor, params: Json) -> dict[str, Any]:
@@ -131,14 +132,14 @@ def get(actor: Actor, params: Json) -> dict[str, Any]:
     )
     if endpoint is None:
         raise NotFound("the task has no such push notification configuration", code="task_not_found")
-    return _serialize_configs([endpoint])[0]
+    return _serialize_configs(actor, [endpoint])[0]
 
 
 def list_all(actor: Actor, params: Json) -> dict[str, Any]:
     """Handle `ListTaskPushNotificationConfigs`. The result is not paginated."""
     protect_error_reports()
     (task_id,) = _validate_ids(params, "taskId")
-    return {"configs": _serialize_configs(_filter_by_task(actor, task_id))}
+    return {"configs": _serialize_configs(actor, _filter_by_task(actor, task_id))}
 
 
 def delete(actor: Actor, params: Json) -> None:
@@ -266,7 +267,7 @@ def _delete_finished(actor: Actor) -> None:
     delete_endpoints(actor, configs.filter(Q(state__disabled_reason=EXPIRED) | is_finished))
 
 
-def _serialize_configs(endpoints: Iterable[Endpoint]) -> list[dict[str, Any]]:
+def _serialize_configs(actor: Actor, endpoints: Iterable[Endpoint]) -> list[dict[str, Any]]:
     """Serialize configurations for clients.
 
     The authentication scheme is included, but not the credentials.
@@ -276,7 +277,8 @@ def _serialize_configs(endpoints: Iterable[Endpoint]) -> list[dict[str, Any]]:
     for pk, endpoint in rows.items():
         task_id = (endpoint.identity_ids or [""])[0]
         config_id = endpoint.description.removeprefix(_build_resource_name(task_id, ""))
-        item: dict[str, Any] = {"taskId": task_id, "id": config_id, "url": endpoint.url}
+        url = endpoint.url if may_read_query_strings(actor) else mask_query(endpoint.url)
+        item: dict[str, Any] = {"taskId": task_id, "id": config_id, "url": url}
         credentials = dict(configs[pk].headers).get("Authorization") if pk in configs else None
         if credentials:
             item["authentication"] = {"scheme": credentials.partition(" ")[0]}

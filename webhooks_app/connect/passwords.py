@@ -7,14 +7,15 @@ from typing import Any
 
 from django.db.models import Model
 from django.db.models.signals import class_prepared, post_init
+from django.http import HttpRequest
 
 from ..core.events.passwords import PASSWORD, Login, may_contain_password, remove_known_passwords
 from ..core.events.payload import remove_paths
 from ..event_types.sources import find_password_paths, is_user_model
 from .internals.models import get_relation_cache, unwrap_lazy_object
 
-# The users that have been loaded since the running serializer started.
-_loaded_users: ContextVar[list[Model] | None] = ContextVar("loaded_users", default=None)
+# The users that have been loaded since the running serializer started, and the DRF serializers in its result.
+_loaded_users: ContextVar[list[Any] | None] = ContextVar("loaded_users", default=None)
 # For each user model, the fields that both `model_to_dict()` and `values()` return.
 _user_fields: dict[type[Model], frozenset[str]] = {}
 
@@ -42,10 +43,16 @@ def _note_user(instance: Model, **_: Any) -> None:
         users.append(instance)
 
 
+def note_serializer(serializer: Any) -> None:
+    """Remember a DRF serializer, whose instance or context can hold a user that was loaded earlier."""
+    if serializer is not None and (users := _loaded_users.get()) is not None:
+        users.append(serializer)
+
+
 @contextmanager
-def collect_users() -> Iterator[list[Model]]:
-    """Collect the users that the block loads."""
-    users: list[Model] = []
+def collect_users() -> Iterator[list[Any]]:
+    """Collect the users that the block loads, and the serializers that it notes."""
+    users: list[Any] = []
     token = _loaded_users.set(users)
     try:
         yield users
@@ -68,7 +75,7 @@ class PasswordRemover:
         paths = find_password_paths(source, self._model)
         return paths | {PASSWORD} if self.schema_class is None and is_user_model(self._model) else paths
 
-    def remove(self, data: Any, source: Any, instance: Model, users: list[Model]) -> Any:
+    def remove(self, data: Any, source: Any, instance: Model, users: list[Any]) -> Any:
         """Return the data without passwords. If it cannot have any, return the same object.
 
         Args:
@@ -87,21 +94,31 @@ class PasswordRemover:
             return data
         logins = [
             Login(vars(user).get(getattr(user, "USERNAME_FIELD", "")), password)
-            for user in (*users, *_iter_attached_users(instance))
+            for user in _iter_attached_users([instance, *users])
             if isinstance(password := vars(user).get(PASSWORD), str)
         ]
         return remove_known_passwords(data, logins, list(_user_fields.values()))
 
 
-def _iter_attached_users(instance: Model) -> Iterator[Model]:
-    """Yield the users among a row and the objects that its relations and attributes have loaded."""
-    rows = [instance]
-    seen = {id(instance)}
-    for row in rows:
-        if type(row) in _user_fields:
-            yield row
-        for value in (*vars(row).values(), *get_relation_cache(row).values()):
+def _iter_attached_users(roots: list[Any]) -> Iterator[Model]:
+    """Yield the users among rows, serializers and requests, and the objects that these have loaded."""
+    from rest_framework.request import Request
+
+    holders = list(roots)
+    seen = set(map(id, holders))
+    for holder in holders:
+        if type(holder) in _user_fields:
+            yield holder
+        for value in _list_attached_values(holder):
             for item in map(unwrap_lazy_object, value if type(value) is list else [value]):
-                if isinstance(item, Model) and id(item) not in seen:
+                if isinstance(item, Model | HttpRequest | Request) and id(item) not in seen:
                     seen.add(id(item))
-                    rows.append(item)
+                    holders.append(item)
+
+
+def _list_attached_values(holder: Any) -> list[Any]:
+    if isinstance(holder, Model):
+        return [*vars(holder).values(), *get_relation_cache(holder).values()]
+    if hasattr(type(holder), "to_representation"):
+        return [holder.instance, *holder.context.values()]
+    return list(vars(holder).values())

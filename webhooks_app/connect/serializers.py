@@ -23,7 +23,7 @@ from ..conf.site_urls import build_site_url, get_missing_prefix
 from ..core.json.structures import is_structure, to_builtins
 from ..core.validation import InvalidValue
 from ..event_types.sources import get_schema_class, get_serializer
-from .passwords import PasswordRemover, collect_users
+from .passwords import PasswordRemover, collect_users, note_serializer
 
 SerializerContext = Mapping[str, Any] | Callable[[Any], Mapping[str, Any]]
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
@@ -180,6 +180,7 @@ def _to_emittable(value: Any) -> Any:
     """Convert structures, and the values that DRF's JSON renderer accepts and `emit()` does not."""
     if type(value) in _SCALARS or isinstance(value, str | Promise):
         return value
+    note_serializer(get_serializer(value))
     if is_structure(value):
         with suppress(InvalidValue):  # `emit()` reports the error.
             return to_builtins(value)

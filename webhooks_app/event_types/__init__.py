@@ -32,7 +32,7 @@ from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
 from ..runtime.cache import ExpiringCache
 from ..runtime.logs import LogLimiter
-from .connections import connections, find_connections, list_model_event_types
+from .connections import Connection, connections, find_connections, list_model_event_types
 from .examples import to_serialized_value
 from .schemas import (
     Schema,
@@ -194,7 +194,8 @@ def event_type(
         schema: A JSON Schema (2020-12), dataclass, DRF serializer or pydantic model for the data.
         personal: Paths in the data, such as `customer.email`, that an endpoint receives only if it opts in.
             They can include fields that only `previous_schemas` have. They are also personal in the other
-            types and connections that use the class in `schema`, or a subclass of it.
+            types and connections that use the class in `schema`, or a subclass of it, and in the other types
+            of a connection that emits this one.
         previous_schemas: The schemas of earlier versions, by version number. They remain available at their
             published URLs.
         retired: Whether to stop offering the type to customers. It keeps its permission, personal fields,
@@ -249,22 +250,38 @@ def register_generated_type(definition: EventType) -> None:
 def _store(definition: EventType) -> None:
     _types[definition.name] = definition
     clear_caches()
-    for cls, _ in definition.personal_by_class:
+    for cls, _ in _list_declared_fields(definition):
         _types.update({name: _inherit_personal_fields(_types[name]) for name in _list_types_using(cls)})
+
+
+def _list_declared_fields(definition: EventType) -> list[tuple[Any, set[str]]]:
+    """Return each class or connection that builds a type's data, with the type's own personal fields."""
+    if not definition.own_personal:
+        return []
+    paths = definition.select_fields(definition.own_personal)
+    connected = [(_get_builder(connection), paths) for connection in find_connections(definition.name)]
+    return [*definition.personal_by_class, *connected]
+
+
+def _get_builder(connection: Connection) -> Any:
+    """Return a connection's class, or else the connection, because a function can serve unrelated models."""
+    return connection.schema_class or connection
 
 
 def _list_types_using(schema_class: Any) -> list[str]:
     """Return the registered types whose schema or connection has the class, or a subclass of it."""
     uses = [(name, cls) for name, definition in _types.items() for cls in definition.schema_classes.values()]
     for connection in connections.values():
-        uses += [(name, connection.schema_class) for name in connection.events.values() if name in _types]
+        uses += [(name, _get_builder(connection)) for name in connection.events.values() if name in _types]
     return [name for name, cls in uses if is_same_or_subclass(cls, schema_class)]
 
 
 def refresh_types(names: Collection[str]) -> None:
     """Apply a new connection to the types that it emits."""
     clear_caches()
-    _types.update({name: _complete(_types[name]) for name in names if name in _types})
+    for name in names:
+        if name in _types:
+            _store(_complete(_types[name]))
 
 
 def clear_caches() -> None:
@@ -313,8 +330,8 @@ def _inherit_personal_fields(definition: EventType) -> EventType:
     for version, cls in definition.schema_classes.items():
         added |= definition.select_fields(_find_class_fields(cls) - known, version)
     for connection in find_connections(definition.name):
-        if connection.schema_class not in (None, *definition.schema_classes.values()):
-            added |= _find_class_fields(connection.schema_class) - known
+        if connection.schema_class not in definition.schema_classes.values():
+            added |= _find_class_fields(_get_builder(connection)) - known
     if not added:
         return definition
     inherited = sorted((known | added) - set(definition.own_personal))
@@ -328,7 +345,7 @@ def _find_class_fields(schema_class: Any) -> frozenset[str]:
         paths = frozenset(
             path
             for definition in _types.values()
-            for cls, own_paths in definition.personal_by_class
+            for cls, own_paths in _list_declared_fields(definition)
             if is_same_or_subclass(schema_class, cls)
             for path in own_paths
         )

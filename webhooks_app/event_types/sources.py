@@ -59,7 +59,7 @@ def find_password_paths(source: Any, model: type[Model] | None = None) -> frozen
     pending: list[tuple[str, Any, Any, tuple[Any, ...]]] = [("", source, model, ())]
     for prefix, node, row_model, parents in islice(pending, MAX_NESTED_CLASSES):
         if hasattr(node, "to_representation"):
-            node = _unwrap_list(node() if isinstance(node, type) else node)
+            node = _unwrap_list(_instantiate(node))
         row_model = getattr(getattr(node, "Meta", None), "model", None) or row_model
         identity = (node if isinstance(node, type) else type(node), row_model)
         if identity in parents:
@@ -72,6 +72,14 @@ def find_password_paths(source: Any, model: type[Model] | None = None) -> frozen
                 below = f"{prefix}{key}." if key else prefix
                 pending += [(below, child, related_model, (*parents, identity)) for child in nested]
     return frozenset(paths)
+
+
+def _instantiate(serializer: Any) -> Any:
+    """Return an instance of a DRF serializer, or None if it needs a context that only a save provides."""
+    try:
+        return serializer() if isinstance(serializer, type) else serializer
+    except Exception:
+        return None
 
 
 def _unwrap_list(field: Any) -> Any:

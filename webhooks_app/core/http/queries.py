@@ -3,10 +3,13 @@
 import html
 from dataclasses import replace
 from typing import Final
+from urllib.parse import quote, unquote
 
 from ..states import AttemptResult
 
 MASK: Final = "********"
+# A shorter value can be an ordinary word, so it is hidden in a response only with the whole query string.
+MIN_TOKEN_LENGTH: Final = 12
 
 
 def mask_query(url: str) -> str:
@@ -20,9 +23,13 @@ def mask_echoed_query(result: AttemptResult, url: str) -> AttemptResult:
     query = url.partition("?")[2]
     if not query:
         return result
+    values = [piece.partition("=")[2] or piece for piece in query.split("&")]
+    tokens = [value for value in values if len(value) >= MIN_TOKEN_LENGTH]
+    masks = {f"?{form}": f"?{MASK}" for form in (query, html.escape(query))}
+    masks |= {form: MASK for token in tokens for form in (token, unquote(token), quote(token, safe=""))}
     headers = result.headers
     body = result.body
-    for echo in (f"?{query}", f"?{html.escape(query)}"):
-        headers = tuple((name, value.replace(echo, f"?{MASK}")) for name, value in headers)
-        body = body.replace(echo.encode(), f"?{MASK}".encode())
+    for echo, mask in masks.items():
+        headers = tuple((name, value.replace(echo, mask)) for name, value in headers)
+        body = body.replace(echo.encode(), mask.encode())
     return replace(result, headers=headers, body=body)

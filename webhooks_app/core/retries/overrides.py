@@ -274,17 +274,23 @@ def apply_overrides(
     """
     bounds = _adjust_bounds(bounds, policy)
     values = dict(check_mapping("", overrides))
-    unchanged = {
-        key: _mutable_copy(value)
-        for key, value in (stored or {}).items()
-        if key in values and _mutable_copy(values[key]) == value
-    }
     while True:
         try:
-            return _apply_strictly(policy, values | unchanged, bounds, OVERRIDES)
+            return _apply_strictly(policy, values, bounds, OVERRIDES)
         except InvalidValue as error:
-            if error.nearest is None or not _clamp_or_remove(unchanged, error):
+            if error.nearest is None or _get_value(overrides, error.path) != _get_value(stored, error.path):
                 raise
+            values = _mutable_copy(values)
+            _clamp_or_remove(values, error)
+
+
+def _get_value(overrides: Any, path: str) -> Any:
+    """Return the field at an error's path, or the whole list if the path leads into one."""
+    value = overrides
+    for name in path.split("/"):
+        if isinstance(value, Mapping):
+            value = value.get(name)
+    return _mutable_copy(value)
 
 
 def _apply_strictly(

@@ -67,7 +67,10 @@ def test_padded_id_is_kept_with_a_warning(
     ("changes", "warning"),
     [
         ({"identity_ids": ["43 "]}, "The identity ID '43 '"),
-        ({"url": "https://hooks.slack.com/services/T0/B0/x"}, "To post messages to Slack"),
+        (
+            {"url": "https://hooks.slack.com/services/T0/B0/x", "format": "envelope"},
+            "To post messages to Slack",
+        ),
     ],
 )
 def test_update_warns_in_the_api_and_in_python(

@@ -108,7 +108,8 @@ def test_a_type_is_registered_once() -> None:
         (["message.*"], {"messages:read", "quarantine:review"}),
         (["message"], set()),
         (["message.quarantined", "x.y"], {"quarantine:review"}),
-        (["messages.*"], set()),
+        (["messages.*"], {"messages:read", "quarantine:review"}),  # It would receive misspelled events.
+        (["messenger.*"], set()),
     ],
 )
 def test_permissions_required_by_patterns(patterns: list[str], expected: set[str]) -> None:

@@ -117,7 +117,7 @@ def test_scope_receives_only_its_own_events(
     scope_id: str | None,
     expected: list[str],
 ):
-    customer(scope, scope_id).register(consumer.url, events=["*"])
+    customer(scope, scope_id).register(consumer.url, events=["*"], platform=scope == "platform")
     for tenant in ("acme", "birch", "cedar", None):
         emit(type=f"of.{tenant or 'nobody'}", tenant=tenant)
     emit(type="of.testing", environment="test")

@@ -99,7 +99,7 @@ def test_worker_merges_the_wakeups_of_many_processes_but_runs_the_last(stage, po
 
 def test_worker_does_not_merge_a_message_with_a_callback_or_a_countdown(stage):
     stage.choice.constants["webhooks_app.tasks:MIN_INTERVAL_SECONDS"] = 600.0
-    callback = tasks.deliver.si().set(queue=stage.broker.queue)
+    callback = tasks.tick.si().set(queue=stage.broker.queue)
     stage.send(publisher.FAN_OUT)
     with current_app.connection_for_write(stage.broker.url) as connection:
         send = partial(current_app.send_task, queue=stage.broker.queue, connection=connection)
@@ -110,9 +110,7 @@ def test_worker_does_not_merge_a_message_with_a_callback_or_a_countdown(stage):
     stage.send(publisher.FAN_OUT)
     worker = stage.worker(concurrency=1, pool="solo")
     stage.until(lambda: all(worker.said(f"[{result.id}] succeeded") for result in results), "all have run")
-    stage.until(
-        lambda: len(re.findall(r"deliver\[\S+\] succeeded", worker.text())) == 2, "callbacks have run"
-    )
+    stage.until(lambda: len(re.findall(r"tick\[\S+\] succeeded", worker.text())) == 2, "callbacks have run")
 
 
 def test_worker_without_an_event_loop_runs_every_wakeup(monkeypatch):

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connections, transaction
 
-from ...conf import Settings
+from ...conf import Settings, load
 from ...core.events import envelope
 from ...core.events.personal import add_personal_fields
 from ...core.json.strict_json import UnserializableValue
@@ -284,7 +284,8 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
             draft.type,
         )
     if settings.VALIDATE_EVENTS != "off":
-        warn_if_misspelled(draft.type, settings.REDACT)
+        # An invalid REDACT must not fail a write for the sake of a warning.
+        warn_if_misspelled(draft.type, load()[0].REDACT)
         _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
     return parts
 

@@ -46,7 +46,7 @@ from webhooks_app import endpoints
 
 class DeliveryTests(TestCase):
     def test_payment(self):
-        endpoints.create("http://localhost:{port}/acme", ["order.paid"])
+        endpoints.create("http://localhost:{port}/acme", ["order.paid"], platform=True)
         with self.captureOnCommitCallbacks(execute=True):
             self.client.post("/orders/7/pay")
 """
@@ -75,7 +75,7 @@ from webhooks_app import endpoints
 LOCAL = {{"DEV_RECEIVERS": True, "QUEUE": "inline"}}
 
 def pay(client, name):
-    endpoints.create("http://localhost:{port}/" + name, ["order.paid"])
+    endpoints.create("http://localhost:{port}/" + name, ["order.paid"], platform=True)
     with TestCase.captureOnCommitCallbacks(execute=True):
         client.post("/orders/7/pay")
 
@@ -89,13 +89,13 @@ def test_fixture(db, client, settings):
 
 def test_project_settings(db, client):
     with override_settings(WEBHOOKS=settings.WEBHOOKS | LOCAL):
-        endpoints.create("http://localhost:{port}/polled", ["order.paid"])
+        endpoints.create("http://localhost:{port}/polled", ["order.paid"], platform=True)
     with TestCase.captureOnCommitCallbacks(execute=True):
         client.post("/orders/7/pay")
 
 def test_blocked_receiver(db, client):
     with override_settings(WEBHOOKS=settings.WEBHOOKS | LOCAL):
-        endpoint, _ = endpoints.create("http://localhost:{port}/blocked", ["order.paid"])
+        endpoint, _ = endpoints.create("http://localhost:{port}/blocked", ["order.paid"], platform=True)
     with override_settings(WEBHOOKS=settings.WEBHOOKS | {{"QUEUE": "inline"}}):
         with TestCase.captureOnCommitCallbacks(execute=True):
             client.post("/orders/7/pay")

@@ -80,7 +80,7 @@ def check_current_code():
     for name in events.values():
         assert get_event_type(name).schema["properties"].keys() == data.keys(), name
         assert get_event_type(name).find_schema_error(data) is None, name
-    assert get_event_type("row.created").personal == ("title",)
+        assert set(get_event_type(name).personal) == {"title", "email"}, name
     check_instances_keep_their_aliases()
 
 

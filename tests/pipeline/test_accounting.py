@@ -93,6 +93,7 @@ class Scenario:
             f"https://r{len(self.responses)}.hooks.test/",
             [choice(list(FILTERS))],
             ... if tenant is None else tenant,
+            platform=tenant is None,
             environment=choice(ENVIRONMENTS),
             policy=choice(("standard", "strict", "exponential", "quick")),
             ordering=choice(("none", "none", "fifo")),

@@ -83,6 +83,13 @@ def convert(event_type, data, source, target):
     return order | {"customer": order["customer"] | {"phone": None}}
 
 
+def derive(schema):
+    """Return an equal schema whose personal fields the types of the original class do not share."""
+    if not isinstance(schema, type):
+        return schema
+    return type(schema.__name__, (schema,), {"__module__": schema.__module__})
+
+
 def register_types():
     """Register the types, and return the name and data of each event to emit."""
     events = []
@@ -91,12 +98,12 @@ def register_types():
         wrapped = [{"revision": LARGE_INTEGER, "kind": "order", "order": order} for order in orders]
         event_type(f"plain.{name}", schema=source.schema, example=orders[0])
         event_type(f"redacted.{name}", schema=source.schema, example=orders[0])
-        event_type(f"personal.{name}", schema=source.schema, example=orders[0], personal=PERSONAL)
+        event_type(f"personal.{name}", schema=derive(source.schema), example=orders[0], personal=PERSONAL)
         event_type(
             f"pinned.{name}",
             version=2,
             schema=record(revision=INTEGER, kind=STRING, order={"type": "object"}),
-            previous_schemas={1: source.schema},
+            previous_schemas={1: derive(source.schema)},
             personal=["note"],
             example=wrapped[0],
         )

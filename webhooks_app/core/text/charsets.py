@@ -25,7 +25,8 @@ def convert_to_utf8(
     message["Content-Type"] = next((value for name, value in headers if name.lower() == "content-type"), "")
     try:
         # `get_content_charset()` would look up the name in a parameter such as `charset*=name''`.
-        charset = normalize_encoding(str(message.get_param("charset", "")).lower())
+        declared = str(message.get_param("charset", "")).lower()
+        charset = normalize_encoding(declared.encode("ascii", "ignore").decode())
         codec = aliases.get(charset, charset)
         return data.decode(codec, "replace").encode(errors="replace") if codec in codecs else data
     except (LookupError, RuntimeError, TypeError, ValueError):

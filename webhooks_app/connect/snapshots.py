@@ -204,6 +204,7 @@ class _Reader:
         if schema := get_schema(binding.model, self.using):
             table = f"{schema}.{table}"
         draft.row_key = get_row_key(self.using, table, binding.get_pk(row))
+        draft.is_model_event = True
         if binding.skip_unsubscribed and not _may_be_subscribed(draft, self.event_types, self.using):
             return Snapshot(is_included=True)
         draft.data, complete_data, draft.schema_class = binding.serializer(row)

@@ -11,6 +11,7 @@ from django.utils.module_loading import import_string
 from ..conf import Settings, current
 from ..conf.routing import reverse_url
 from ..conf.site_urls import build_site_url
+from ..core.events.large_fields import OMITTED, read_omitted_paths
 from ..core.events.payload import Rules, apply_rules, withhold_after_conversion
 from ..core.events.personal import read_personal_fields, remove_personal_fields
 from ..core.events.redaction import select_rules
@@ -111,9 +112,11 @@ def _convert_event(
         # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
         # keeps a database error in the converter from aborting that transaction.
         with savepoint_if_atomic(current().DATABASE), isolate_errors("payload_converter", converter):
-            data = import_string(converter)(
-                event.type, loads_exact(event.data), source_version, target_version
-            )
+            data = loads_exact(event.data)
+            omitted = read_omitted_paths(data)
+            data = import_string(converter)(event.type, data, source_version, target_version)
+            if omitted and isinstance(data, dict):
+                data.setdefault(OMITTED, omitted)  # A converter that builds a new object can overlook it.
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data, but it returned None.")
             converted = encode(data)

@@ -14,6 +14,7 @@ from ..core.events.payload import HASH, Rules, apply_rules
 from ..core.json.strict_json import encode_unchecked
 from ..core.schemas.examples import build_example, is_expandable
 from ..core.schemas.formats import intersect_formats, remove_unsatisfied_formats
+from ..core.schemas.large_fields import allow_omitted_fields
 from ..core.schemas.withheld import apply_rules_to_schema
 from . import EventType
 from .schemas import Schema, build_published_schema, build_schema
@@ -29,10 +30,12 @@ class PublishedType(EventType):
     Attributes:
         rules: The rules for an endpoint that has not opted in to any personal field.
         has_converter: Whether PAYLOAD_CONVERTER is set.
+        is_model_event: Whether a connected model emits the type, so that large fields can be omitted.
     """
 
     rules: Rules = field(default_factory=Rules)
     has_converter: bool = False
+    is_model_event: bool = False
 
     @cached_property
     def sent_schema(self) -> Schema | None:
@@ -40,7 +43,9 @@ class PublishedType(EventType):
         if not self.schema:
             return self.schema
         exact = build_schema(self.name, self.schema_source, exact_formats=True)
-        schema = build_published_schema(intersect_formats(self.schema, exact), self.personal)
+        schema: Schema = build_published_schema(intersect_formats(self.schema, exact), self.personal)
+        if self.is_model_event:
+            schema = allow_omitted_fields(schema)
         return apply_rules_to_schema(
             remove_unsatisfied_formats(schema), self.rules, has_converter=self.has_converter
         )
@@ -86,7 +91,9 @@ def find_valid_example(event_type: EventType) -> Any:
 
 
 @cache
-def build_published_type(event_type: EventType, rules: Rules, *, has_converter: bool) -> PublishedType:
+def build_published_type(
+    event_type: EventType, rules: Rules, *, has_converter: bool, is_model_event: bool
+) -> PublishedType:
     """Return the same instance for the same arguments, so that its schema is built once."""
     values = {member.name: getattr(event_type, member.name) for member in fields(EventType)}
-    return PublishedType(**values, rules=rules, has_converter=has_converter)
+    return PublishedType(**values, rules=rules, has_converter=has_converter, is_model_event=is_model_event)

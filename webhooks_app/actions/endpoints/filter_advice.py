@@ -10,10 +10,12 @@ from ...core.filters.advice import FilterContext, Payload, find_warnings
 from ...core.filters.conditions import parse_filter
 from ...core.formats import FormatOptions
 from ...core.matching.subscriptions import RESERVED_TYPE_PREFIX
+from ...core.schemas.large_fields import allow_omitted_fields
 from ...core.schemas.refs import Schema, normalize
 from ...core.validation import InvalidValue
 from ...destinations.payload import get_payload_rules
 from ...event_types import EventType, match_event_types
+from ...event_types.connections import find_connections
 from ...models import Endpoint
 from ...pipeline.events.filters import read_filter_options
 
@@ -53,6 +55,8 @@ def _list_payloads(endpoint: Endpoint) -> Iterator[Payload]:
         if pattern.startswith(RESERVED_TYPE_PREFIX) or not match_event_types([pattern]):
             schemas[pattern] = {}
     for name, schema in (schemas or {"*": {}}).items():
+        if find_connections(name):
+            schema = allow_omitted_fields(schema)
         yield Payload(name, schema, get_payload_rules(name, options, conf.current()))
 
 

@@ -19,6 +19,8 @@ from typing import Any, Final
 from ..json.numbers import ExactEncoder, HashingEncoder, NumberParser, loads_exact
 from ..json.strict_json import encode_unchecked
 from .changed_fields import PREVIOUS
+from .field_names import is_covered
+from .large_fields import OMITTED, read_omitted_paths
 
 # Marks a value that is removed completely.
 _REMOVED: Final = object()
@@ -63,6 +65,7 @@ def apply_rules(
     value = parser.parse(data)
     if not isinstance(value, dict) or PREVIOUS in value:
         rules = extend_to_previous_values(rules)
+    omitted = read_omitted_paths(value)
 
     hashes = None if source is None else _collect_hashes(source, rules)
 
@@ -81,7 +84,27 @@ def apply_rules(
         value = _transform_paths(value, frozenset([path]), change)
     if rules.max_text is not None:
         value = _truncate_strings(value, rules.max_text)
+    if omitted:
+        _list_visible_paths(value, omitted, rules)
     return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
+
+
+def _list_visible_paths(data: dict[str, Any], omitted: list[str], rules: Rules) -> None:
+    """Name only the omitted fields that the rules would let through, and no key inside a hashed value."""
+    hashed = [path for path, action in rules.redact if action == HASH]
+    removed = rules.without.union(path for path, action in rules.redact if action != HASH)
+    visible = set()
+    for path in () if OMITTED in (*removed, *hashed) else omitted:
+        is_selected = (
+            rules.only is None
+            or is_covered(path, rules.only)
+            or any(is_covered(selected, [path]) for selected in rules.only)
+        )
+        if is_selected and not is_covered(path, removed):
+            visible.add(min([path, *(other for other in hashed if is_covered(path, [other]))], key=len))
+    data.pop(OMITTED, None)
+    if visible:
+        data[OMITTED] = sorted(visible)
 
 
 def remove_paths(value: Any, paths: frozenset[str]) -> Any:
@@ -164,7 +187,8 @@ def _may_change(data: bytes, rules: Rules) -> bool:
     if rules.only is not None or rules.max_text is not None:
         return True
     paths = (*rules.without, *(path for path, _ in rules.redact))
-    if paths and _KEY_IN_JSON_TEXT.search(data):  # JSON text can spell a name with escape sequences.
+    # JSON text can spell a name with escape sequences, and an omitted path can continue after the name.
+    if paths and (_KEY_IN_JSON_TEXT.search(data) or OMITTED.encode() in data):
         return True
     # Search for the last name of each path, as JSON. The opening quote is left out, because the name can also
     # be the end of a dotted key.

@@ -7,6 +7,7 @@ this module, "owner" means the sequence owner (`emit(owner=...)`), whose events 
 import json
 import logging
 import math
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -18,7 +19,9 @@ from django.db import connections, transaction
 
 from ...conf import Settings, load
 from ...core.events import envelope
+from ...core.events.large_fields import omit_large_fields, read_omitted_paths
 from ...core.events.personal import add_personal_fields
+from ...core.json.numbers import loads_exact
 from ...core.json.strict_json import UnserializableValue
 from ...core.matching.ordering import SUBJECT_KIND
 from ...core.text.untrusted import sanitize_name
@@ -80,6 +83,8 @@ class Draft:
     owner_kinds: tuple[str, ...] = ()
     # The serializer, pydantic model or dataclass that has built the data. Its personal fields apply.
     schema_class: Any = None
+    # Whether a write of a connected row caused the event. Its size must not make that write fail.
+    is_model_event: bool = False
 
     @property
     def key(self) -> EventKey | None:
@@ -256,20 +261,12 @@ def _warn_about_reused_id(event_id: str, stored: StoredEvent, draft: Draft) -> N
 def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, bytes]:
     """Validate the data and return the bytes of the envelope before and after its sequence number."""
     try:
-        parts = envelope.build_parts(
-            id=event_id,
-            type=draft.type,
-            api_version=settings.API_VERSION,
-            occurred_at=draft.original_time or draft.occurred_at,
-            tenant_id=draft.tenant_id,
-            identity_id=draft.identity_id,
-            data=draft.data,
-            max_bytes=settings.MAX_BODY_BYTES,
-            default=to_json_value,
-        )
-    except envelope.PayloadError as error:
-        error_class = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
-        raise error_class(draft.path + error.path, error.message) from None
+        parts = complete_parts = _build_parts(event_id, draft, settings, settings.MAX_BODY_BYTES)
+    except EventTooLarge:
+        if not draft.is_model_event:
+            raise
+        complete_parts = _build_parts(event_id, draft, settings, sys.maxsize)
+        parts = _build_shortened_parts(event_id, draft, settings, complete_parts)
     warn_if_retired(draft.type)
     size = len(parts[0]) + len(parts[1])
     if size > settings.WARN_BODY_BYTES and _warnings.allow(draft.type):
@@ -286,7 +283,44 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
     if settings.VALIDATE_EVENTS != "off":
         # An invalid REDACT must not fail a write for the sake of a warning.
         warn_if_misspelled(draft.type, load()[0].REDACT)
-        _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
+        # Data that has been shortened before was validated at that time.
+        if not (draft.is_model_event and read_omitted_paths(draft.data)):
+            _check_schema(draft, complete_parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
+    return parts
+
+
+def _build_parts(event_id: str, draft: Draft, settings: Settings, max_bytes: int) -> tuple[bytes, bytes]:
+    try:
+        return envelope.build_parts(
+            id=event_id,
+            type=draft.type,
+            api_version=settings.API_VERSION,
+            occurred_at=draft.original_time or draft.occurred_at,
+            tenant_id=draft.tenant_id,
+            identity_id=draft.identity_id,
+            data=draft.data,
+            max_bytes=max_bytes,
+            default=to_json_value,
+        )
+    except envelope.PayloadError as error:
+        error_class = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
+        raise error_class(draft.path + error.path, error.message) from None
+
+
+def _build_shortened_parts(
+    event_id: str, draft: Draft, settings: Settings, complete_parts: tuple[bytes, bytes]
+) -> tuple[bytes, bytes]:
+    """Omit the largest fields. Raise EventTooLarge if the data is no object, or has too many short fields."""
+    data = loads_exact(_join_body(complete_parts, None))["data"]
+    if isinstance(data, dict):
+        size = sum(map(len, complete_parts)) + envelope.SEQUENCE_DIGITS
+        omit_large_fields(data, size - settings.MAX_BODY_BYTES)
+    parts = _build_parts(event_id, replace(draft, data=data), settings, settings.MAX_BODY_BYTES)
+    if _warnings.allow(f"omitted={draft.type}"):
+        logger.warning(
+            "An event of type %s exceeds MAX_BODY_BYTES, so it is sent without its largest fields.",
+            draft.type,
+        )
     return parts
 
 

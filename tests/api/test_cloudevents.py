@@ -225,7 +225,7 @@ def test_every_wrong_value_of_every_attribute(mine: Api) -> None:
         ({"Extension": "x"}, "Extension"),
         ({"my-ext": "x"}, "my-ext"),
         ({"my_ext": "x"}, "my_ext"),
-        ({"dataref": "x"}, "dataref"),
+        ({"dataref": "x", "data": None}, "dataref"),
         ({"ownerkind": "order"}, "ownerid"),
         ({"ownerid": "1"}, "ownerkind"),
         ({"specversion": "0.3"}, "specversion"),
@@ -248,6 +248,25 @@ def test_invalid_events_are_rejected(mine: Api, change: Any, path: str) -> None:
 )
 def test_unknown_extensions_are_ignored(mine: Api, extra: Any) -> None:
     assert structured(mine, {**EVENT, **extra}).status_code == 202
+
+
+@pytest.mark.parametrize("name", ["dataclassification", "dataregulation", "datacategory", "dataref", "data2"])
+def test_extension_names_can_start_with_data(mine: Api, name: str) -> None:
+    assert structured(mine, {**EVENT, name: "x"}).status_code == 202
+    assert structured(mine, [{**EVENT, "id": "2", name: "x"}], BATCH).status_code == 202
+    assert binary(mine, {"n": 1}, **REQUIRED, **{name: "x"}).status_code == 202
+    assert OutboxEntry.objects.count() == 3
+
+
+@pytest.mark.parametrize(
+    "kind", ["application/vnd.acme+json", "Application/Vnd.a_b.v1+JSON; charset=utf-8", "text/json"]
+)
+def test_data_can_have_any_json_type(mine: Api, kind: str) -> None:
+    assert binary(mine, b'{"n": 1}', kind, **REQUIRED).status_code == 202
+    assert json.loads(bytes(entry().body))["data"] == {"n": 1}
+    assert structured(mine, {**EVENT, "datacontenttype": kind}).status_code == 202
+    assert mine.send("POST", "/events", b'{"type": "order.paid", "data": {}}', kind).status_code == 415
+    assert binary(mine, b"{}", "application/json-seq", **REQUIRED).status_code == 415
 
 
 DISCARDED_ATTRIBUTES = {

@@ -39,11 +39,12 @@ FIELD_NAMES: Final[FieldNames] = {
     "event_id": "id",
 }
 
-# See "Attribute Naming Convention" in the core specification. `data` is not an attribute.
-_ATTRIBUTE_NAME: Final = re.compile("(?!data)[a-z0-9]{1,100}")
+# See "Attribute Naming Convention" in the core specification.
+_ATTRIBUTE_NAME: Final = re.compile("[a-z0-9]{1,100}")
 # The characters that RFC 3986 allows in a URI-reference.
 _URI_REFERENCE: Final = r"[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=%-]+"
-_JSON_MEDIA_TYPE: Final = re.compile(r"application/(?:[a-z0-9.-]+\+)?json\s*(?:;.*)?", re.I)
+# The JSON format (section 3.1.1) defines JSON data as `*/json` and `*/*+json`.
+JSON_MEDIA_TYPE: Final = re.compile(r"[\w!#$&^.+-]+/(?:[\w!#$&^.+-]+\+)?json\s*(?:;.*)?", re.I | re.ASCII)
 
 
 class Attribute(Text):
@@ -142,12 +143,14 @@ class CloudEvent(StrictSerializer):
         """Validate the event, treating null attributes as absent (JSON format, section 2.2)."""
         if isinstance(data, dict):
             data = {name: value for name, value in data.items() if value is not None}
+            if "dataref" in data and "data" not in data:  # The event would be sent without its payload.
+                raise serializers.ValidationError({"dataref": ["Is not fetched. Also send the data."]})
         return super().to_internal_value(data)
 
     def validate_datacontenttype(self, value: str) -> str:
         """Reject content types other than JSON."""
-        if not _JSON_MEDIA_TYPE.fullmatch(value):
-            raise serializers.ValidationError("Must be application/json.")
+        if not JSON_MEDIA_TYPE.fullmatch(value):
+            raise serializers.ValidationError("Must be application/json or another JSON type.")
         return value
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:

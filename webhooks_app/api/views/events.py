@@ -123,8 +123,12 @@ class EventViewSet(ApiViewSet):
         return self.respond(recorded.refs[0])
 
     def get_media_types(self) -> frozenset[str]:
-        """Return the accepted media types. A binary CloudEvent without a Content-Type is read as JSON."""
-        return super().get_media_types() | ({""} if self._is_binary_cloudevent() else set())
+        """Return the accepted media types. A binary CloudEvent can have any JSON type, or none."""
+        media_type = get_media_type(self.request.META)
+        is_json = not media_type or cloudevents.JSON_MEDIA_TYPE.fullmatch(media_type)
+        return super().get_media_types() | (
+            {media_type} if is_json and self._is_binary_cloudevent() else set()
+        )
 
     def get_parsed_body(self) -> Any:
         """Return the parsed body, converting a binary CloudEvent to structured mode."""

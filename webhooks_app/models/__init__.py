@@ -7,7 +7,7 @@ from .endpoint import Downtime, Endpoint, EndpointSecret, EndpointState
 from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
 from .inbound import InboundEvent
 from .incident import DeferredEmail, Incident
-from .operations import Alert, DeferredPoll, Job, PipelineLock, RateBucket
+from .operations import Alert, DeferredPoll, Job, ListenerCall, PipelineLock, RateBucket
 from .statistic import Statistic, Total
 from .topic import RefusedRecord, TopicSubscription
 
@@ -30,6 +30,7 @@ __all__ = [
     "InboundEvent",
     "Incident",
     "Job",
+    "ListenerCall",
     "OutboxEntry",
     "OwnerSequence",
     "Partner",

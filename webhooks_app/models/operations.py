@@ -108,6 +108,28 @@ class DeferredPoll(models.Model):
         return f"deferred poll of endpoint {self.endpoint_id}"
 
 
+class ListenerCall(models.Model):
+    """A call of an `on_event` listener that has not started.
+
+    Fan-out writes the row together with the event's deliveries. A worker deletes it just before the call.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    # The listener's dotted path. See `pipeline.reporting.listeners`.
+    listener = models.TextField()
+    # The event's public ID.
+    event_id = models.CharField(max_length=64)
+    endpoint_count = models.IntegerField()
+    created_at = models.DateTimeField()
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(fields=["event_id"], name="webhooks_call_by_event")]
+
+    def __str__(self) -> str:
+        return f"call of {self.listener} for {self.event_id}"
+
+
 class RateBucket(models.Model):
     """A token bucket that held `tokens` at `updated_at` and has been refilling since.
 

@@ -57,6 +57,12 @@ class TopicSubscription(TolerantJsonModel):
     refused = models.BigIntegerField(default=0)
     lag = models.BigIntegerField(null=True, help_text="Unread records in the topic. Null if unknown.")
     last_event_at = models.DateTimeField(null=True)
+    # Since when the broker has reported unread records without delivering any. See `topics.stalls`.
+    unread_since = models.DateTimeField(null=True)
+    # The version of the subscription for which the rejected records were last retried, and the key of the
+    # last record that was tried. The key is None if the retry has finished. See `topics.rejected`.
+    retried_version = models.CharField(max_length=32, null=True)
+    retried_until = models.BigIntegerField(null=True)
     error = models.CharField(
         max_length=80, default="", help_text="The error that currently prevents reading the topic."
     )
@@ -82,7 +88,11 @@ class RefusedRecord(models.Model):
     subscription = models.ForeignKey(TopicSubscription, on_delete=models.CASCADE, related_name="records")
     record_id = models.CharField(max_length=256, help_text="The record's ID, or its partition and offset.")
     reason = models.CharField(max_length=200)
-    body = models.BinaryField(help_text="The first bytes of the body.")
+    # A `RejectionCode`, which selects the advice. None if it was not recorded.
+    code = models.CharField(max_length=20, null=True)
+    body = models.BinaryField()
+    # The record's ID, content type and attributes as JSON text. None unless the record is kept whole.
+    envelope = models.TextField(null=True)
     size = models.PositiveIntegerField(help_text="The size of the full body in bytes.")
     refused_at = models.DateTimeField()
 
@@ -91,7 +101,14 @@ class RefusedRecord(models.Model):
         constraints = [
             models.UniqueConstraint(fields=["subscription", "record_id"], name="webhooks_refused_once"),
         ]
-        indexes = [models.Index(fields=["refused_at"], name="webhooks_refused_age")]
+        indexes = [
+            models.Index(fields=["refused_at"], name="webhooks_refused_age"),
+            models.Index(
+                fields=["subscription", "id"],
+                name="webhooks_refused_whole",
+                condition=Q(envelope__isnull=False),
+            ),
+        ]
 
     def __str__(self) -> str:
         return self.record_id

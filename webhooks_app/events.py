@@ -72,7 +72,8 @@ def emit(
             same subject are numbered and ordered together. A worker assigns those numbers later, so the
             returned `sequence` is None.
         event_id: Your own ID, with 1 to 64 characters of `A-Z a-z 0-9 _ -`. If the ID has already been used
-            in the same tenant and environment, the existing event is returned.
+            for this type in the same tenant and environment, the existing event is returned. If it has been
+            used for another type, it is invalid.
         occurred_at: An aware datetime within the retention period and at most 1 hour in the future. Defaults
             to now.
         expires_at: An aware datetime after which no delivery attempt starts.

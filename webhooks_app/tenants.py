@@ -52,7 +52,8 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
     """Revoke a tenant's API keys and portal links, delete its endpoints and start to erase its payloads.
 
     Topic subscriptions that belong to the tenant are paused, because they would store new payloads. A worker
-    runs the erasure, which covers the events that exist now. The `Tenant` row, if there is one, is kept.
+    runs the erasure, which covers the events that exist now and the tenant's sequence counters. The `Tenant`
+    row, if there is one, is kept.
 
     If an exception interrupts the removal, a note on it and an error in the log say that the payloads remain.
     It is safe to call this function again, which completes the removal.
@@ -66,7 +67,7 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
     write_waiting_events(current().DATABASE)  # The erasure covers only the events that precede it.
     try:
         counts = _remove_access_and_endpoints(actor, tenant_id)
-        job = erase(actor, tenant_id=tenant_id)
+        job = erase(actor, tenant_id=tenant_id, with_counters=True)
     except BaseException as error:
         message = (
             f"The removal of tenant {tenant_id!r} was interrupted. Its endpoints may be deleted, but its "

@@ -102,10 +102,17 @@ def test_repeated_event_id_is_one_broadcast_at_every_stage():
     first = commit(event_id="terms")
     for step in (lambda: None, inline.fan_out, run):
         step()
+        with transaction.atomic(using="second"):
+            count = OutboxEntry.objects.using("second").count()
+            with pytest.raises(InvalidEvent, match="another type"):
+                broadcast("terms.withdrawn", {}, event_id="terms", using="second")
+            assert OutboxEntry.objects.using("second").count() == count
         repeated = commit({"version": 8}, event_id="terms")
         assert (repeated.job_id, repeated.created) == (first.job_id, False)
     with transaction.atomic():
         assert not broadcast(TYPE, {}, event_id="terms", using="default").created
+        with pytest.raises(InvalidEvent, match="another type"):
+            broadcast("terms.withdrawn", {}, event_id="terms", using="default")
     assert (run(), Job.objects.count()) == (SENT, 1)
 
 

@@ -1,6 +1,8 @@
 """Removing a tenant ends its access and erases its data, leaves other tenants alone, and can be repeated."""
 
+from collections import Counter
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from django.db import transaction
@@ -10,9 +12,20 @@ from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoin
 from tests.support.commands import run
 from webhooks_app import create_portal_link, emit, remove_tenant, tenants
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
+from webhooks_app.actions.retention import erase_outbox
+from webhooks_app.actions.retention.erase import erase
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.management.base import run_job
-from webhooks_app.models import ApiKey, AuditEntry, Delivery, Endpoint, OutboxEntry, Tenant, TopicSubscription
+from webhooks_app.models import (
+    ApiKey,
+    AuditEntry,
+    Delivery,
+    Endpoint,
+    OutboxEntry,
+    OwnerSequence,
+    Tenant,
+    TopicSubscription,
+)
 from webhooks_app.runtime.ids import new_id
 
 pytestmark = pytest.mark.django_db
@@ -42,6 +55,23 @@ def count_remains(tenant_id):
         "payloads": OutboxEntry.objects.filter(tenant_id=tenant_id).count(),
         "pending": Delivery.objects.filter(event__tenant_id=tenant_id, state="pending").count(),
     }
+
+
+@pytest.mark.django_db(databases=["default", "second"])
+def test_removal_deletes_the_tenants_counters_in_every_outbox(configure, monkeypatch):
+    configure(OUTBOX_DATABASES=["default", "second"])
+    monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
+    for alias, tenant_id, number in product(["default", "second"], ["acme", "other", None], range(5)):
+        emit(
+            "user.changed", {}, tenant=tenant_id, owner=(f"kind{number % 2}", f"{number}@x.test"), using=alias
+        )
+    run_job(erase(OPERATOR, tenant_id="other"))
+    run_job(remove_tenant("acme").job)
+    for alias in ("default", "second"):
+        assert Counter(OwnerSequence.objects.using(alias).values_list("tenant_id", flat=True)) == {
+            "other": 5,
+            "": 5,
+        }
 
 
 def test_only_the_tenant_is_removed():

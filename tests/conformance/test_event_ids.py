@@ -8,6 +8,7 @@ from io import StringIO
 from typing import Any
 
 import pytest
+from django.contrib.auth.models import Group
 from django.core.management import call_command
 from django.db import transaction
 
@@ -17,7 +18,8 @@ from tests.support.api.fixtures import api, tenants
 from tests.support.pipeline.driving import committed, committed_in_both, in_threads, run_pipeline
 from tests.support.pipeline.fixtures import Clock
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import events
+from webhooks_app import connect_model, events
+from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import Event, OutboxEntry, Tenant
 
 __all__ = ["api", "tenants"]
@@ -119,10 +121,56 @@ def test_concurrent_transactions_create_one_event_per_scope():
     assert sum(ref.created for ref in refs) == OutboxEntry.objects.count() == 4
 
 
-def test_duplicate_of_another_type_is_logged(db: None, caplog: Any):
-    record()
-    assert not record(type="order.reused").created
-    assert "order.reused was ignored as a duplicate of event 1001" in caplog.text
+@pytest.mark.parametrize("is_erased", [False, True])
+def test_another_type_under_a_used_id_is_rejected(db: None, caplog: Any, is_erased: bool):
+    record(tenant="a", owner=("order", 7))
+    if is_erased:
+        run_pipeline()
+        OutboxEntry.objects.all().delete()
+    with pytest.raises(InvalidEvent, match=r"^event_id: is already used by an event of another type"):
+        events.emit(**{**EVENT, "type": "order.shipped"}, tenant="a", owner=("order", 7))
+    assert not record(tenant="a").created
+    assert record(tenant="b", type="order.shipped").created
+    assert record(tenant="a", owner=("order", 7), event_id="1002").sequence == 2
+    assert "duplicate" not in caplog.text
+
+
+def test_list_with_two_types_under_one_id_stores_nothing(db: None):
+    with pytest.raises(InvalidEvent, match=r"^/2/event_id: "):
+        events.emit_many([EVENT, EVENT, {**EVENT, "type": "order.shipped"}])
+    assert not OutboxEntry.objects.exists()
+
+
+@pytest.mark.parametrize("caller", ["platform", "tenant:a", "partner:p"])
+def test_api_rejects_another_type_under_a_used_id(api: Any, caller: str):
+    first = {**EVENT, "tenant_id": "a"}
+    other = {**first, "type": "order.shipped"}
+    api(caller).post("/events", first)
+    single = api(caller).post("/events", other)
+    batch = api(caller).post("/events/batch", {"events": [{**first, "event_id": "1002"}, other]})
+    for response, path in ((single, "event_id"), (batch, "events/1/event_id")):
+        assert (response.status_code, response.json()["code"]) == (400, "invalid_request")
+        assert path in response.text
+        assert "order.paid" not in response.text
+    assert not api(caller).post("/events", first).json()["created"]
+    assert OutboxEntry.objects.count() == 1
+
+
+def test_tenant_cannot_fail_the_platforms_request_with_another_type(api: Any):
+    api("tenant:a").post("/events", EVENT)
+    other = {**EVENT, "tenant_id": "a", "type": "order.shipped"}
+    first, repeat = api("platform").post("/events/batch", {"events": [other, other]}).json()["data"]
+    assert (first["created"], repeat["created"], repeat["id"]) == (True, False, first["id"])
+    assert api("platform").post("/events", other).json() == repeat
+
+
+def test_row_whose_events_share_an_id_can_be_deleted(db: None, caplog: Any):
+    types = {"created": "group.created", "deleted": "group.deleted"}
+    connect_model(Group, events=types, serializer=str, event_id="name")
+    for _ in range(2):
+        Group.objects.create(name="version-1").delete()
+    assert list(OutboxEntry.objects.order_by("pk").values_list("type", flat=True)) == list(types.values())
+    assert "gets a derived ID" in caplog.text
 
 
 def test_partner_shares_no_ids_with_the_tenant(api: Any):

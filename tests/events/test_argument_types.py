@@ -3,6 +3,8 @@
 import json
 from datetime import timedelta
 from enum import Enum, IntEnum
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from django.contrib.sessions.models import Session
@@ -13,6 +15,8 @@ from tests.support.emit_arguments import ARGUMENTS, read_stored_rows
 from tests.support.pipeline.factories import EndpointFactory
 from tests.support.pipeline.fixtures import receiver
 from webhooks_app import cancel_event, emit, emit_many, endpoints, has_subscribers
+from webhooks_app.actions.access.actor import Actor
+from webhooks_app.db.tenancy import ask_backend_for_partner
 from webhooks_app.models import OutboxEntry
 from webhooks_app.worker import inline
 
@@ -49,36 +53,25 @@ def test_event_is_canceled_with_string_enums():
     assert cancel_event(Name.ANN, tenant=Name.ACME, environment=Name.TEST)
 
 
-def test_endpoint_that_is_stored_under_the_name_of_an_integer_enum_keeps_receiving(receiver):
-    endpoint = EndpointFactory(tenant_id="Shop.MAIN", identity_ids=["Shop.MAIN"], channels=["Shop.MAIN"])
-    values = {
-        "type": "order.paid",
-        "data": {},
-        "tenant": Shop.MAIN,
-        "identity": Shop.MAIN,
-        "channels": [Shop.MAIN],
-    }
-    emit(**values)
-    emit_many([values] * 2)
-    inline.run()
-    assert len(receiver.to(endpoint)) == 3
-    assert endpoints.get(endpoint.public_id, tenant=Shop.MAIN) == endpoint
-
-
 @pytest.mark.parametrize(
     "use",
     [
+        lambda value: emit("order.paid", {}, tenant=value),
         lambda value: emit("order.paid", {}, identity=value),
+        lambda value: emit("order.paid", {}, subject=value),
+        lambda value: emit("order.paid", {}, owner=("shop", value)),
         lambda value: emit("order.paid", {}, channels=[value]),
+        lambda value: has_subscribers("order.paid", tenant=value),
         lambda value: endpoints.list(tenant=value),
+        lambda value: Actor(kind="user", id="1", scope="tenant", scope_id=value),
+        lambda value: ask_backend_for_partner(SimpleNamespace(partner_of=lambda _: value), "acme"),
     ],
 )
-def test_only_an_enum_that_stands_for_its_name_causes_a_warning(use, caplog):
-    for value in (7, IntEnum("Number", {"MAIN": 7}).MAIN, Name.ACME, Shop.MAIN, Shop.MAIN):
+def test_only_an_ambiguous_enum_is_rejected(use):
+    for value in (7, IntEnum("Number", {"MAIN": 7}).MAIN, Name.ACME, str(Shop.MAIN)):
         use(value)
-    [message] = caplog.messages
-    assert "'Shop.MAIN'" in message
-    assert "'7'" in message
+    with pytest.raises((ValueError, TypeError), match=r"could mean 'Shop\.MAIN' or '7'"):
+        use(Shop.MAIN)
 
 
 @pytest.mark.parametrize(
@@ -95,9 +88,9 @@ def test_json_text_as_data_is_stored_unchanged_with_one_warning_per_type(data, w
     assert "a@example.com" not in caplog.text
 
 
-def test_primary_key_that_stands_for_the_name_of_an_enum_causes_a_warning(caplog):
+def test_primary_key_that_prints_as_the_name_of_an_enum_is_rejected():
     row = Session.objects.create(pk=Name.ACME, expire_date=timezone.now())
     emit("order.paid", {}, tenant=Session.objects.get())
-    assert not caplog.messages
-    emit("order.paid", {}, tenant=row)
-    assert "'Name.ACME', which does not match 'acme'" in caplog.text
+    for use in (partial(emit, "order.paid", {}), endpoints.list):
+        with pytest.raises(ValueError, match=r"could mean 'Name\.ACME' or 'acme'"):
+            use(tenant=row)

@@ -150,7 +150,7 @@ def test_savepoint_rollback_discards_only_its_own_events():
 def test_duplicate_id_returns_the_first_event_without_using_a_number():
     """A duplicate must not be reported as new or leave a gap in the sequence."""
     first = emit("order.paid", {"n": 1}, owner=ORDER, event_id="mine")
-    again = emit("order.other", {"n": 2}, owner=ORDER, event_id="mine")
+    again = emit("order.paid", {"n": 2}, owner=ORDER, event_id="mine")
     after = emit("order.paid", {}, owner=ORDER)
     assert first == EventRef("mine", 1, True)
     assert again == EventRef("mine", 1, False)

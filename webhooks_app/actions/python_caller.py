@@ -17,7 +17,7 @@ from ..core.ids import stringify_id
 from ..core.json.strict_json import UnserializableValue
 from ..exceptions import InvalidEvent, InvalidRequest
 from ..pipeline.emitting.emit import to_json_value
-from ..pipeline.emitting.validation import resolve_channels, warn_about_enum_name
+from ..pipeline.emitting.validation import describe_ambiguous_reference, resolve_channels
 from .access.actor import operator
 
 Reference: TypeAlias = str | int | UUID | Model
@@ -28,11 +28,12 @@ SYSTEM_ACTOR: Final = operator("system", "python")
 
 def resolve_id_argument(argument: str, value: object) -> str | None:
     """Return the ID for a tenant, partner or identity argument, which can be an ID or a model instance."""
+    if problem := describe_ambiguous_reference(value):
+        raise InvalidRequest([(argument, problem)])
     if isinstance(value, Model):
         if value.pk is None or value._state.adding:
             raise InvalidRequest([(argument, "is an unsaved model instance; save it first")])
         return str(value.pk)
-    warn_about_enum_name(value)
     text = stringify_id(value)
     if text is None or isinstance(text, str):
         return text

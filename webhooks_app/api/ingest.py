@@ -162,9 +162,17 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: 
         draft.row_key = get_creator_key(actor)
     while True:
         with transaction.atomic(using=alias):
-            with rename_error_paths(rename_path):
-                refs = record_drafts(drafts, alias) if drafts else []
-            if actor.scope == "platform" and _replace_taken_ids(drafts, refs):
+            try:
+                with rename_error_paths(rename_path):
+                    refs = record_drafts(drafts, alias) if drafts else []
+            except InvalidEvent:
+                # A tenant must not be able to fail the platform's request by using its ID for another type.
+                with_ids = [(draft.event_id, draft) for draft in drafts if draft.event_id]
+                if actor.scope == "platform" and _replace_taken_ids(with_ids):
+                    continue
+                raise
+            duplicates = [(ref.id, draft) for ref, draft in zip(refs, drafts, strict=True) if not ref.created]
+            if actor.scope == "platform" and _replace_taken_ids(duplicates):
                 # All events are written again, so that their sequence numbers keep the request's order.
                 transaction.set_rollback(True, using=alias)
                 continue
@@ -175,11 +183,9 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: 
         return IngestResult(refs, quota)
 
 
-def _replace_taken_ids(drafts: Sequence[Draft], refs: Sequence[EventRef]) -> bool:
+def _replace_taken_ids(duplicates: Sequence[tuple[str, Draft]]) -> bool:
     """Give an alternate ID to each draft whose ID a tenant has taken, and return whether there are any."""
-    displaced = select_displaced(
-        [(ref.id, draft) for ref, draft in zip(refs, drafts, strict=True) if not ref.created]
-    )
+    displaced = select_displaced(duplicates)
     for draft in displaced:
         draft.event_id = alternate_event_id(str(draft.event_id), draft.tenant_id, draft.environment)
     return bool(displaced)

@@ -7,6 +7,7 @@ import hashlib
 import re
 import uuid
 from datetime import UTC, datetime, timedelta
+from enum import Enum
 from typing import Final
 
 from .matching.subscriptions import ATTEMPT_EXHAUSTED
@@ -195,9 +196,29 @@ def to_plain_text(text: str) -> str:
 def stringify_id(value: object) -> object:
     """Convert a string of any class, an integer or a UUID to a plain string. Return other values unchanged.
 
-    A member of an `(int, Enum)` class becomes its name, because endpoints are stored under such names.
+    An ambiguous enum member is among the others, so callers reject it.
     """
     if isinstance(value, str):
         return to_plain_text(value)
     is_convertible = isinstance(value, int | uuid.UUID) and not isinstance(value, bool)
-    return str(value) if is_convertible else value
+    return str(value) if is_convertible and not is_ambiguous_enum(value) else value
+
+
+def is_ambiguous_enum(value: object) -> bool:
+    """Return whether `str()` of an enum member is not its value, so that either could be a stored ID."""
+    return isinstance(value, Enum) and str(value) != str(value.value)
+
+
+def describe_ambiguous_id(value: object, *, is_primary_key: bool = False) -> str | None:
+    """Return why an enum member cannot be an ID, or None for other values.
+
+    A member that is a string stands for its characters, except as the primary key of a model instance.
+    """
+    if not isinstance(value, Enum) or not is_ambiguous_enum(value):
+        return None
+    if isinstance(value, str) and not is_primary_key:
+        return None
+    return (
+        f"is an enum member that could mean {str(value)!a} or {str(value.value)!a}; "
+        "pass str(member) for the first, or member.value for the second"
+    )

@@ -31,7 +31,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core.ids import stringify_id
+from ..core.ids import describe_ambiguous_id, stringify_id
 from ..core.retries.rate import Rate, parse_rate_columns
 from ..core.validation import InvalidValue
 from ..exceptions import Conflict
@@ -147,7 +147,12 @@ def tolerate_tenancy_errors(alias: str, message: str, *args: object) -> Iterator
 
 def ask_backend_for_partner(backend: Any, tenant_id: str) -> str | None:
     """Return the tenant's partner ID from the TENANCY class, converting an integer or UUID to a string."""
-    return stringify_id(_call_backend(backend, "partner_of", tenant_id))  # type: ignore[return-value]
+    partner = _call_backend(backend, "partner_of", tenant_id)
+    if problem := describe_ambiguous_id(partner):
+        error = TypeError(f"The result of partner_of() {problem}.")
+        _mark_backend_error(error)
+        raise error
+    return stringify_id(partner)  # type: ignore[return-value]
 
 
 def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:

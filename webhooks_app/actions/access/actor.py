@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from django.utils.functional import Promise
 
-from ...core.ids import stringify_id
+from ...core.ids import describe_ambiguous_id, stringify_id
 from ...exceptions import InvalidActor, PermissionDenied
 from ...scrubbing import protect_error_reports
 
@@ -106,6 +106,8 @@ def operator(kind: str, actor_id: str, *, request_id: str = "") -> Actor:
 
 def _check_text(name: str, value: object, max_length: int) -> None:
     """Raise InvalidActor unless the value is a nonempty string that every database can store."""
+    if problem := describe_ambiguous_id(value):
+        raise InvalidActor(f"{name} {problem}")
     if not isinstance(value, str) or not 1 <= len(value) <= max_length:
         actual = f"{len(value)} characters" if isinstance(value, str) else f"a {type(value).__name__}"
         raise InvalidActor(f"{name} must be a string of 1 to {max_length} characters, not {actual}")

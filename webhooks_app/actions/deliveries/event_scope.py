@@ -45,20 +45,22 @@ def require_may_cancel(actor: Actor, event: Event) -> None:
 def select_displaced(duplicates: Sequence[tuple[str, Draft]]) -> list[Draft]:
     """Return the platform's drafts that a tenant's own event would keep from endpoints outside its scope.
 
-    `duplicates` has each draft that was not stored, after the public ID of the event that exists.
+    That includes every draft whose ID the tenant has used for another type. `duplicates` has each draft that
+    was not stored, after the public ID of the event that may exist.
     """
     if not duplicates:
         return []
     ids = {public_id for public_id, _ in duplicates}
     entries = OutboxEntry.objects.using(conf.current().DATABASE).filter(event_id__in=ids)
     # The Event row outlives the outbox entry after an erasure.
-    events = Event.objects.filter(public_id__in=ids).values_list("public_id", "row_key")
-    row_keys = dict(entries.values_list("event_id", "row_key").union(events, all=True))
+    events = Event.objects.filter(public_id__in=ids).values_list("public_id", "row_key", "type")
+    rows = entries.values_list("event_id", "row_key", "type").union(events, all=True)
+    types = {(public_id, row_key): event_type for public_id, row_key, event_type in rows}
     return [
         draft
         for public_id, draft in duplicates
-        if row_keys.get(public_id) == get_scope_key("tenant", draft.tenant_id)
-        and _has_subscriber_outside("tenant", draft)
+        if (used_type := types.get((public_id, get_scope_key("tenant", draft.tenant_id))))
+        and (used_type != draft.type or _has_subscriber_outside("tenant", draft))
     ]
 
 

@@ -9,7 +9,6 @@ as the workers take them. It counts only its own deliveries, so that other traff
 """
 
 import json
-import logging
 import sys
 import time
 from collections import Counter
@@ -30,7 +29,7 @@ from ...core.matching.channels import split_channels
 from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...db import transactions
 from ...db.transactions import Tx
-from ...exceptions import Conflict, PermissionDenied
+from ...exceptions import Conflict, InvalidEvent, PermissionDenied
 from ...models import Delivery, Endpoint, Event, Job, OutboxEntry
 from ...pipeline import publisher
 from ...pipeline.emitting.broadcasts import (
@@ -40,6 +39,7 @@ from ...pipeline.emitting.broadcasts import (
     store_job,
     store_job_of_entry,
 )
+from ...pipeline.emitting.deduplication import REUSED_ID_MESSAGE
 from ...pipeline.emitting.emit import Draft, build_attributes, serialize
 from ...pipeline.events.filters import FilterInput, load_filter
 from ...pipeline.events.subscriptions import build_subscription
@@ -51,8 +51,6 @@ from ..access.actor import Actor, require_django_permissions, require_operator
 from ..retention.erase_outbox import OutboxUnreachable, run_on_outbox
 from .job import BatchResult, JobBatch, parse_time_param
 from .rows import save_params
-
-logger = logging.getLogger("webhooks_app.jobs")
 
 # The job adds deliveries until they wait for a worker at this many endpoints.
 MAX_DUE_ENDPOINTS = 100
@@ -77,7 +75,7 @@ def store_broadcast(actor: Actor, draft: Draft, alias: str) -> tuple[Job, bool]:
     If that database does not store the jobs, a new job is returned unsaved, and fan-out stores it.
 
     Raises:
-        InvalidEvent: The draft's data is invalid.
+        InvalidEvent: The draft's data is invalid, or a broadcast of another type uses its ID.
         PermissionDenied: The actor does not have platform scope.
     """
     if actor.scope != "platform":
@@ -91,8 +89,10 @@ def store_broadcast(actor: Actor, draft: Draft, alias: str) -> tuple[Job, bool]:
         else:
             _repeat(actor, job, draft)
         return job, is_created
-    is_created = append_job_to_outbox(alias, job, draft)
-    if draft.event_id is not None:
+    if draft.event_id is None:
+        return job, append_job_to_outbox(alias, job, draft)
+    with transaction.atomic(using=alias):  # A rejected ID leaves no entry.
+        is_created = append_job_to_outbox(alias, job, draft)
         # Fan-out stores a job before it deletes the entry, so this order finds one of them. If the jobs'
         # database is down, the call must still work. Fan-out then discards a duplicate.
         with suppress(DatabaseError, InterfaceError), transaction.atomic(using=jobs_alias):
@@ -126,11 +126,7 @@ def _build_job(actor: Actor, draft: Draft) -> Job:
 
 def _repeat(actor: Actor, job: Job, draft: Draft) -> None:
     if job.params["type"] != draft.type:
-        logger.warning(
-            "A broadcast of type %s was ignored as a duplicate of %s, which has the type %s. "
-            "Use a different event_id for each broadcast.",
-            *(draft.type, job.public_id, job.params["type"]),
-        )
+        raise InvalidEvent("event_id", REUSED_ID_MESSAGE)
     _requeue_if_failed(actor, job)
 
 

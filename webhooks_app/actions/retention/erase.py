@@ -39,6 +39,7 @@ from .erase_outbox import (
     OutboxUnreachable,
     count_awaiting_fan_out,
     delete_from_outbox,
+    erase_counters,
     erase_from_outboxes,
     match_criteria,
     read_latest_database_time,
@@ -61,6 +62,7 @@ def erase(
     identity_id: str | None = None,
     subject: str | None = None,
     channel: str | None = None,
+    with_counters: bool = False,
 ) -> Job:
     """Start a job that erases the payloads of events that match all the supplied criteria.
 
@@ -70,6 +72,9 @@ def erase(
     another tenant. If `tenant_id` is the only criterion, it also erases the tenant's inbound events. Event
     metadata and attempts are kept. Pending and missed deliveries are withdrawn: they get the state
     `cancelled` and the `last_error` `event_erased`.
+
+    `with_counters` also deletes the tenant's sequence counters, whose owners can be personal data. Its
+    numbers then start again, so this is only for a tenant that is being removed.
 
     Events that are recorded or committed after the job is created are not covered. The job finishes when no
     request with an erased payload is in flight. Until then, its `total` is None if counting took too long.
@@ -94,12 +99,15 @@ def erase(
         total = None
     if channel is not None and len(criteria) == 1:  # A broadcast has no tenant, identity or subject.
         discard_broadcasts(channel)
+    params: dict[str, object] = {**criteria, "before": read_latest_database_time().isoformat()}
+    if with_counters:
+        params["counters"] = list(conf.current().OUTBOX_DATABASES)
     return jobs.create_job(
         actor,
         Job.Kind.ERASE,
         endpoint=None,
         total=total,
-        params={**criteria, "before": read_latest_database_time().isoformat()},
+        params=params,
         action="payloads.erasure_begun",
         target=tenant_id,
         # Record only the field names. The audit log would otherwise keep a personal identifier.
@@ -183,6 +191,11 @@ class EraseSteps:
             )
         if progress.last_event_pk is None:
             progress.last_event_pk = wait_for_fan_outs(alias)
+        erase_counters(progress)  # A fan-out creates the counters of subjects, so this comes after the wait.
+        if progress.counter_outboxes:
+            return _EraseBatch(
+                (), job.cursor, is_last=False, progress=progress, erased_without_event=erased_without_event
+            )
         if "tenant_id" in progress.criteria and job.cursor < progress.last_event_pk:
             events, cursor = _find_tenant_events(alias, progress, job.cursor, progress.last_event_pk)
         else:

@@ -24,7 +24,7 @@ from ...db.keyset import MAX_SCANNED_ROWS, InArray, Key
 from ...db.locks import acquire_lock, get_fan_out_lock_name
 from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, run_transaction
-from ...models import Event, Job, OutboxEntry
+from ...models import Event, Job, OutboxEntry, OwnerSequence
 from ...pipeline import publisher
 from ..access import audit
 from ..access.actor import Actor, require_operator
@@ -51,6 +51,7 @@ class ErasureProgress:
         last_event_pk: The primary key of the last event to scan. None until the outboxes are finished.
         event_key: The `occurred_at` and primary key that the scan of a tenant's events has reached.
         in_flight_ids: The IDs of deliveries that were in flight.
+        counter_outboxes: The aliases of the outboxes in which the tenant's sequence counters must be deleted.
     """
 
     criteria: Mapping[str, str]
@@ -60,6 +61,7 @@ class ErasureProgress:
     last_event_pk: int | None
     event_key: Key | None
     in_flight_ids: list[int]
+    counter_outboxes: list[str]
 
     @classmethod
     def from_job(cls, job: Job) -> "ErasureProgress":
@@ -78,6 +80,7 @@ class ErasureProgress:
             last_event_pk=params.get("last"),
             event_key=params.get("event_key"),
             in_flight_ids=list(params.get("busy", [])),
+            counter_outboxes=list(params.get("counters", [])),
         )
 
     def to_params(self) -> dict[str, Any]:
@@ -90,6 +93,7 @@ class ErasureProgress:
             "last": self.last_event_pk,
             "event_key": self.event_key and [str(self.event_key[0]), self.event_key[1]],
             "busy": self.in_flight_ids,
+            "counters": self.counter_outboxes,
         }
 
     def format_error(self) -> str:
@@ -263,6 +267,27 @@ def erase_from_outboxes(progress: ErasureProgress) -> int:
             progress.unreachable[outbox_alias] = error.reason
             del progress.outboxes[outbox_alias]
     return awaiting_fan_out_count
+
+
+def erase_counters(progress: ErasureProgress) -> None:
+    """Delete the next batch of the tenant's sequence counters from each outbox that may still have some."""
+    for outbox_alias in list(progress.counter_outboxes):
+        try:
+            count = run_on_outbox(outbox_alias, partial(_delete_counters, progress.criteria["tenant_id"]))
+        except OutboxUnreachable as error:
+            progress.unreachable[outbox_alias] = error.reason
+            count = 0
+        if count < BATCH_SIZE:
+            progress.counter_outboxes.remove(outbox_alias)
+
+
+def _delete_counters(tenant_id: str, tx: Tx) -> int:
+    # A locked counter belongs to an event that the erasure does not cover. Waiting for it could deadlock.
+    counters = OwnerSequence.objects.using(tx.alias).filter(tenant_id=tenant_id)
+    keys = list(counters.select_for_update(skip_locked=True).values_list("kind", "owner_id")[:BATCH_SIZE])
+    for kind in {kind for kind, _ in keys}:
+        counters.filter(kind=kind, owner_id__in=[owner for other, owner in keys if other == kind]).delete()
+    return len(keys)
 
 
 def _has_partial_indexes(tx: Tx) -> bool:

@@ -6,6 +6,7 @@ commit. The job's ID is unique, so an entry that is read again after a crash has
 """
 
 import json
+import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
@@ -15,9 +16,13 @@ from django.db.models import Max, QuerySet
 from ...conf import current
 from ...core.events.envelope import split_parts
 from ...db import transactions
+from ...exceptions import InvalidEvent
 from ...models import AuditEntry, Endpoint, Job, OutboxEntry
 from ...runtime.ids import new_id
+from .deduplication import REUSED_ID_MESSAGE
 from .emit import Draft, append_to_outbox
+
+logger = logging.getLogger("webhooks_app.pipeline")
 
 # The type of the outbox entry. Its prefix is reserved, so no event has this type.
 BROADCAST_TYPE: Final = "webhook.broadcast"
@@ -38,12 +43,21 @@ def store_job(job: Job) -> tuple[Job, bool]:
 
 
 def append_job_to_outbox(alias: str, job: Job, draft: Draft) -> bool:
-    """Write the entry for an unsaved job. Return False if the outbox already has an entry for it."""
+    """Write the entry for an unsaved job. Return False if the outbox already has an entry for it.
+
+    Raise InvalidEvent if that entry is for another type.
+    """
     description = json.dumps({name: getattr(job, name) for name in _FIELDS})
     entry = replace(
         draft, type=BROADCAST_TYPE, tenant_id=None, event_id=job.public_id, attributes=description
     )
     [ref] = append_to_outbox(alias, [entry], current())
+    if not ref.created:
+        stored = (
+            select_job_entries(alias).filter(event_id=ref.id).values_list("attributes", flat=True).first()
+        )
+        if stored and json.loads(stored)["params"]["type"] != draft.type:
+            raise InvalidEvent("event_id", REUSED_ID_MESSAGE)
     return ref.created
 
 
@@ -62,7 +76,13 @@ def store_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
 def store_job_of_entry(entry: OutboxEntry) -> None:
     """Store the job that an outbox entry describes. Call this in a transaction on the jobs' database."""
     _, payload = split_parts(bytes(entry.body))
-    job, is_created = store_job(Job(payload=payload, **json.loads(str(entry.attributes))))
+    values = json.loads(str(entry.attributes))
+    job, is_created = store_job(Job(payload=payload, **values))
+    if job.params["type"] != values["params"]["type"]:  # `broadcast()` could not see the job.
+        logger.error(
+            "A broadcast of type %s is not sent, because %s has the same event_id and another type.",
+            *(values["params"]["type"], job.public_id),
+        )
     if is_created:
         AuditEntry.objects.create(
             public_id=new_id("aud"),

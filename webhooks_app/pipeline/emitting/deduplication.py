@@ -21,6 +21,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # Each ID is passed twice, and SQLite accepts 32,766 parameters per statement.
 _IDS_PER_STATEMENT: Final = 16_000
+# It does not name the other type, which an API caller may not be permitted to read.
+REUSED_ID_MESSAGE: Final = "is already used by an event of another type; make the type a part of the ID"
 _FIND_ENTRIES: Final = """
     SELECT
         event_id,
@@ -71,10 +73,8 @@ class StoredEvent(NamedTuple):
     is_cancelled: bool = False
 
 
-def describe_reuse(stored: StoredEvent, event_type: str, deliver_at: datetime | None) -> str | None:
+def describe_reuse(stored: StoredEvent, deliver_at: datetime | None) -> str | None:
     """Return why the stored event cannot stand in for a duplicate, or None if it can."""
-    if stored.type != event_type:
-        return f"has the type {stored.type}"
     if stored.is_cancelled:
         return "was canceled"
     if deliver_at is None:  # A draft has no `deliver_at` once that time has passed.

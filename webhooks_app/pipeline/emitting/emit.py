@@ -21,6 +21,7 @@ from ...conf import Settings, load
 from ...core.events import envelope
 from ...core.events.large_fields import omit_large_fields, read_omitted_paths
 from ...core.events.personal import add_personal_fields
+from ...core.ids import alternate_event_id
 from ...core.json.numbers import loads_exact
 from ...core.json.strict_json import UnserializableValue
 from ...core.matching.ordering import SUBJECT_KIND
@@ -39,7 +40,7 @@ from ...exceptions import EventTooLarge, InvalidEvent
 from ...models import OutboxEntry
 from ...runtime.ids import new_id
 from ...runtime.logs import LogLimiter
-from .deduplication import EventKey, StoredEvent, describe_reuse, resolve_ids
+from .deduplication import REUSED_ID_MESSAGE, EventKey, StoredEvent, describe_reuse, resolve_ids
 from .sequences import FLOOR_SQL, CounterKey, SequenceOwner, allocate, create_counters
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -83,7 +84,7 @@ class Draft:
     owner_kinds: tuple[str, ...] = ()
     # The serializer, pydantic model or dataclass that has built the data. Its personal fields apply.
     schema_class: Any = None
-    # Whether a write of a connected row caused the event. Its size must not make that write fail.
+    # Whether a write of a connected row caused the event. Neither its size nor a used ID fails that write.
     is_model_event: bool = False
 
     @property
@@ -148,7 +149,7 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
     """Write the drafts to the outbox of database `alias`, with one statement per table.
 
     Raises:
-        InvalidEvent: `data` contains an invalid value. The caller's transaction remains usable.
+        InvalidEvent: `data` is invalid, or another type uses the ID. The caller's transaction remains usable.
         EventTooLarge: an envelope exceeds MAX_BODY_BYTES.
     """
     with roll_back_on_error(connections[alias]), open_cursor(alias) as tx:
@@ -216,8 +217,7 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
 def _append(
     tx: Tx, drafts: Sequence[Draft], settings: Settings, *, read_committed: bool = False
 ) -> list[EventRef]:
-    keys = [draft.key for draft in drafts]
-    resolved = resolve_ids(tx, filter(None, keys), read_committed=read_committed)
+    keys, resolved = _resolve_keys(tx, drafts, read_committed=read_committed)
     ids = [resolved[key][0] if key else new_id("evt") for key in keys]
     stored = {event_id: event for event_id, event in resolved.values() if event is not None}
     # The index of the first draft with each new ID.
@@ -247,9 +247,40 @@ def _append(
     ]
 
 
+def _resolve_keys(
+    tx: Tx, drafts: Sequence[Draft], *, read_committed: bool
+) -> tuple[list[EventKey | None], dict[EventKey, tuple[str, StoredEvent | None]]]:
+    """Return each draft's key, and the result of `resolve_ids()`.
+
+    An event of another type is never a repeat, so it is rejected. A model event gets a derived ID instead,
+    because a row whose ID is built from its version could otherwise not be deleted.
+    """
+    keys = [draft.key for draft in drafts]
+    resolved = resolve_ids(tx, filter(None, keys), read_committed=read_committed)
+    types = {key: stored.type for key, (_, stored) in resolved.items() if stored}
+    renamed = {}
+    for index, (key, draft) in enumerate(zip(keys, drafts, strict=True)):
+        if key is None or types.setdefault(key, draft.type) == draft.type:
+            continue
+        if not draft.is_model_event:
+            raise InvalidEvent(f"{draft.path}/event_id" if draft.path else "event_id", REUSED_ID_MESSAGE)
+        if _warnings.allow(f"renamed={draft.type}"):
+            logger.warning(
+                "A model event of type %s gets a derived ID, because another type uses its event_id. "
+                "The event_id of connect_model() must differ for every save and deletion.",
+                draft.type,
+            )
+        event_id = alternate_event_id(f"{key.event_id} {draft.type}", key.tenant_id, key.environment)
+        renamed[index] = replace(draft, event_id=event_id)
+    if not renamed:
+        return keys, resolved
+    drafts = [renamed.get(index, draft) for index, draft in enumerate(drafts)]
+    return _resolve_keys(tx, drafts, read_committed=read_committed)
+
+
 def _warn_about_reused_id(event_id: str, stored: StoredEvent, draft: Draft) -> None:
     """Log a warning if a duplicate is more than a repeat of the stored event, so that something is lost."""
-    reason = describe_reuse(stored, draft.type, draft.deliver_at)
+    reason = describe_reuse(stored, draft.deliver_at)
     if reason is not None and _warnings.allow(f"duplicate={draft.type} {reason}"):
         logger.warning(
             "An event of type %s was ignored as a duplicate of event %s, which %s. "

@@ -4,13 +4,12 @@ import logging
 import math
 from collections.abc import Mapping, Set
 from datetime import UTC, datetime, timedelta
-from enum import Enum
 from typing import Any
 
 from django.db.models import Model, QuerySet
 from django.utils.functional import Promise
 
-from ...core.ids import IdError, check_event_id, stringify_id, to_plain_text
+from ...core.ids import IdError, check_event_id, describe_ambiguous_id, stringify_id, to_plain_text
 from ...core.matching.channels import clean_channels, join_channels
 from ...core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ...core.text.trimming import trim
@@ -104,7 +103,8 @@ def _clean_reference(name: str, value: object) -> str | None:
     """Convert a string, a number, a UUID or a saved model instance to a validated ID string."""
     if value is None:
         return None
-    warn_about_enum_name(value)
+    if problem := describe_ambiguous_reference(value):
+        raise InvalidEvent(name, problem)
     value = _get_saved_pk(name, value) if isinstance(value, Model) else stringify_id(value)
     limit = _MAX_LENGTHS[name]
     if not isinstance(value, str) or not 0 < len(value) <= limit:
@@ -122,19 +122,11 @@ def _clean_reference(name: str, value: object) -> str | None:
     return value
 
 
-def warn_about_enum_name(value: object) -> None:
-    """Log a warning if an ID is an enum member that stands for its name. See `stringify_id()`."""
-    member = value.pk if isinstance(value, Model) else value
-    if not isinstance(member, Enum):
-        return
-    name = str(member) if isinstance(value, Model) else stringify_id(member)
-    plain = str(member.value)
-    if name not in (member, plain) and _warnings.allow(f"enum={name}"):
-        logger.warning(
-            "An enum member is used as the ID %a, which does not match %a. "
-            "Pass str(member) to keep that ID, or member.value to use its value.",
-            *(name, plain),
-        )
+def describe_ambiguous_reference(value: object) -> str | None:
+    """Return why an ID, or the primary key of a model instance, is ambiguous. Return None if it is not."""
+    if isinstance(value, Model):
+        return describe_ambiguous_id(value.pk, is_primary_key=True)
+    return describe_ambiguous_id(value)
 
 
 def _clean_channels(value: object) -> str | None:
@@ -147,7 +139,7 @@ def _clean_channels(value: object) -> str | None:
 
 
 def resolve_channels(value: object) -> object:
-    """Convert a queryset to a list, and saved model instances to their IDs. Raise InvalidEvent if unsaved."""
+    """Convert a queryset to a list, and saved model instances to their IDs. It can raise InvalidEvent."""
     if isinstance(value, Model):
         value = [value]
     elif isinstance(value, Set):
@@ -155,7 +147,8 @@ def resolve_channels(value: object) -> object:
     if not isinstance(value, list | tuple | QuerySet):
         return value
     for item in value:
-        warn_about_enum_name(item)
+        if problem := describe_ambiguous_reference(item):
+            raise InvalidEvent("channels", problem)
     return [_get_saved_pk("channels", item) if isinstance(item, Model) else item for item in value]
 
 

@@ -58,7 +58,7 @@ class Stage:
         monkeypatch.setattr(loop, "build_senders", lambda: self)
         monkeypatch.setattr(loop, "close_broken_connections", lambda: None)
         monkeypatch.setattr(loop, "refresh_connections", lambda: None)
-        monkeypatch.setattr(loop, "run_sweep", lambda _: None)
+        monkeypatch.setattr(loop, "run_sweep", lambda *_: None)
         monkeypatch.setattr(loop, "may_take_work", lambda: True)
         monkeypatch.setattr(polling, "poll_database", self._poll)
         monkeypatch.setattr(loop, "has_late_entries", lambda *_: self.is_late)
@@ -135,11 +135,22 @@ def test_worker_with_wrong_keys_neither_spins_nor_checks_for_each_event(stage, w
     stage.now += loop.SWEEP_INTERVAL_SECONDS
     stage.batches.append(sent(1))
     worker.wake_for_events()
-    seconds, steps = stage.run_pass(worker)
-    assert 2 * loop.SWEEP_INTERVAL_SECONDS <= seconds < 3 * loop.SWEEP_INTERVAL_SECONDS
-    assert steps == ["poll", "fan out"]
+    passes = [stage.run_pass(worker) for _ in range(3)]
+    assert [steps for _, steps in passes] == [["poll"], ["poll"], ["poll", "fan out"]]
+    assert all(seconds >= loop.SWEEP_INTERVAL_SECONDS for seconds, _ in passes[1:])
     fan_out(stage, worker, sent(1))
     assert len(checks) == 3
+
+
+def test_idle_worker_checks_its_keys_only_before_it_takes_work(stage, worker, monkeypatch):
+    checks = []
+    monkeypatch.setattr(loop, "may_take_work", lambda: bool(checks.append(stage.now)))
+    while stage.now < 3 * loop.SWEEP_INTERVAL_SECONDS:
+        stage.run_pass(worker)
+    assert not checks
+    stage.poll_time = stage.database_time
+    assert stage.run_pass(worker)[1] == ["poll"]
+    assert len(checks) == 1
 
 
 def fan_out(stage, worker, batch):

@@ -244,11 +244,10 @@ class Worker:
         protect_error_reports()
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
         work = PassResult(is_for_events=self._schedule.take_fan_out_request())
-        if self._may_work is None:
-            self._may_work = may_take_work()
-        if not self._may_work:
+        is_fan_out_only = work.is_for_events and not self._schedule.is_poll_due()
+        if self._may_work is False or (is_fan_out_only and not self._check_keys()):
             self._skip_work(work)
-        elif work.is_for_events and not self._schedule.is_poll_due():
+        elif is_fan_out_only:
             self._fan_out(self.alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
@@ -266,6 +265,12 @@ class Worker:
         )
         self._schedule.follow(plan)
 
+    def _check_keys(self) -> bool:
+        """Return whether the master keys fit. Call this before any write. A poll only reads."""
+        if self._may_work is None:
+            self._may_work = may_take_work()
+        return self._may_work
+
     def _skip_work(self, work: PassResult) -> None:
         """Count the pass as a poll that has found nothing."""
         self._schedule.start_pass()
@@ -280,11 +285,14 @@ class Worker:
         """
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
-            run_sweep(self.alias)
+            run_sweep(self.alias, self._check_keys)
         started_at = time.monotonic()
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
             self.idle_at = started_at
+        if (poll.outboxes or poll.seconds_until_due <= 0) and not self._check_keys():
+            self._skip_work(work)
+            return
         work.seconds_until_due = poll.seconds_until_due
         work.has_pending_outbox = bool(poll.outboxes or self._outbox_outages)
         work.has_due_endpoints = poll.seconds_until_due <= 0

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 from ..core.retries.health import count_due_warnings, get_next_warning_time
 from ..core.retries.policies import Policy
@@ -30,13 +31,15 @@ EXPIRED = EndpointState.DisabledReason.EXPIRED.value
 MAX_LOGGED_REPAIRS = 10
 
 
-def run_sweep(alias: str) -> None:
+def run_sweep(alias: str, may_write: Callable[[], bool] = lambda: True) -> None:
     """Run the periodic sweep.
 
     It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
-    issues due health warnings and updates the totals.
+    issues due health warnings and updates the totals. It does nothing unless `may_write` returns True. That
+    function runs in the sweep's transaction, so its query costs an idle worker no further one.
     """
-    repaired_ids, changes, follow_ups = run_transaction(alias, _sweep_endpoints, durable=False, batched=True)
+    sweep = partial(_sweep_endpoints, may_write=may_write)
+    repaired_ids, changes, follow_ups = run_transaction(alias, sweep, durable=False, batched=True)
     if repaired_ids:
         logger.warning(
             "The periodic sweep found overlooked deliveries at %d endpoints (primary keys include %s) and "
@@ -49,12 +52,14 @@ def run_sweep(alias: str) -> None:
         follow_up(alias)
 
 
-def _sweep_endpoints(tx: Tx) -> tuple[list[int], list[HealthChange], list[Callable[[str], object]]]:
+def _sweep_endpoints(
+    tx: Tx, may_write: Callable[[], bool]
+) -> tuple[list[int], list[HealthChange], list[Callable[[str], object]]]:
     """Return the IDs of the repaired endpoints, the health changes, and the steps to run after the commit.
 
     Those steps are checked here, so that the sweep of an idle installation is a single transaction.
     """
-    now = try_lock(tx, SWEEP_LOCK)
+    now = try_lock(tx, SWEEP_LOCK) if may_write() else None
     if now is None:
         return [], [], []
     set_lock_value(tx, SWEEP_LOCK, int(now.timestamp()))

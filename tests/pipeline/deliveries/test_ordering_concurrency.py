@@ -152,7 +152,7 @@ def test_worker_preserves_order_without_periodic_sweep(
     ordering: str, receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None], monkeypatch
 ):
     """Recording a send group schedules the poll for the deliveries that arrived while it was in flight."""
-    monkeypatch.setattr("webhooks_app.worker.loop.run_sweep", lambda alias: None)
+    monkeypatch.setattr("webhooks_app.worker.loop.run_sweep", lambda *_: None)
     endpoint = ordered(ordering, state__window=4)
     watch = Watch({}, pause=0.002)
     receiver.always(endpoint, watch)

@@ -52,6 +52,7 @@ def test_generated_names_do_not_hide_a_later_typo(caplog):
         *((name, "order.paid") for name in ("order.payed", "order.piad", "oder.paid", "orders.paid")),
         *((name, "order.paid") for name in ("Order.Paid", "order_paid", "OrderPaid", "orderpaid")),
         ("order.canceled", "order.cancelled"),
+        ("order.releted", "order.deleted"),
         ("order.create", "order.created"),
         ("order.fulfiled", "order.fulfilled"),
         ("pullrequest.opened", "pull_request.opened"),
@@ -68,6 +69,8 @@ def test_typo_is_recognized(name, intended):
         ("issues.locked", "issues.unlocked"),
         ("issues.opened", "issues.reopened"),
         ("user.activated", "user.deactivated"),
+        ("meter.deactivated", "meter.reactivated"),
+        ("check_suite.requested", "check_suite.rerequested"),
         ("user.enabled", "user.disabled"),
         ("customer.subscription.created", "customer.subscription.updated"),
         ("customer.subscription.created", "customer.subscription.deleted"),
@@ -86,12 +89,12 @@ def test_related_types_are_not_typos(pair):
     assert find_intended_type(pair[1], pair[:1]) is None
 
 
-def test_stripes_catalog_causes_hardly_any_warnings():
+def test_stripes_catalog_causes_no_warnings():
     source = (files("stripe") / "params" / "_webhook_endpoint_create_params.py").read_text("utf-8")
     names = set(re.findall(r'"(\w+\.[\w.]+)"', source))
     assert len(names) > 200
     reported = {name for name in names if find_intended_type(name, names - {name})}
-    assert len(reported) < len(names) * 0.03, reported
+    assert not reported
     assert all(find_intended_type(name[:-2] + name[-1], names) for name in names)
 
 

@@ -17,6 +17,9 @@ _SEPARATOR: Final = re.compile(r"[./:]")
 MIN_WORD_LENGTH: Final = 3
 # Two edits count as a typo only after this many equal letters. Otherwise, they can be a prefix such as "un".
 MIN_COMMON_PREFIX_LENGTH: Final = 2
+# A long word with another prefix is another word, as in `deactivated` and `reactivated`.
+_PREFIXES: Final = ("", "de", "re")
+MIN_STEM_LENGTH: Final = 8
 
 
 def list_intended_types(name: str, known_names: Iterable[str]) -> list[str]:
@@ -64,10 +67,17 @@ def _count_typos(words: tuple[str, ...], known_words: tuple[str, ...]) -> int | 
     word, known_word = differences[0]
     if not (word + known_word).isalpha() or len(known_word) < MIN_WORD_LENGTH:
         return None
+    if _list_stems(word) & _list_stems(known_word):
+        return None
     if _is_within_edits(word, known_word, 1):
         return 1
     starts_alike = _count_common_prefix(word, known_word) >= MIN_COMMON_PREFIX_LENGTH
     return 2 if starts_alike and _is_within_edits(word, known_word, 2) else None
+
+
+def _list_stems(word: str) -> set[str]:
+    stems = (word.removeprefix(prefix) for prefix in _PREFIXES)
+    return {stem for stem in stems if len(stem) >= MIN_STEM_LENGTH}
 
 
 def _list_numbers(words: tuple[str, ...]) -> list[str]:

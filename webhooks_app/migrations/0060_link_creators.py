@@ -7,6 +7,8 @@ from django.db.models.functions import Now
 
 from ._concurrently import AddField
 
+BATCH_SIZE = 500
+
 
 def copy_creators(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     model = apps.get_model("webhooks_app", "ApiKey")
@@ -17,13 +19,15 @@ def copy_creators(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     links = keys.filter(public_id__startswith="ptl_", expires_at__gt=Now(), revoked_at=None, creator_id=None)
     entries = apps.get_model("webhooks_app", "AuditEntry").objects.using(alias)
     creations = entries.filter(target_type="api_key", action="portal_link.created")
-    for public_id in list(links.values_list("public_id", flat=True)):
-        for entry in creations.filter(target_id=public_id):
-            keys.filter(public_id=public_id).update(
-                creator_kind=entry.actor_kind,
-                creator_id=entry.actor_id,
-                is_personal="personal" in entry.details,
-            )
+    link_ids = list(links.values_list("public_id", flat=True))
+    for start in range(0, len(link_ids), BATCH_SIZE):
+        batch = link_ids[start : start + BATCH_SIZE]
+        entry = creations.filter(target_id=models.OuterRef("public_id")).order_by("-pk")
+        keys.filter(public_id__in=batch).update(
+            creator_kind=models.Subquery(entry.values("actor_kind")[:1]),
+            creator_id=models.Subquery(entry.values("actor_id")[:1]),
+            is_personal=models.Exists(entry.filter(details__has_key="personal")),
+        )
 
 
 class Migration(migrations.Migration):

@@ -1,32 +1,16 @@
 """A serializer's write-only fields can be personal or redacted, although its schema lacks them."""
 
-import json
-
 import pytest
 from django.core.checks import run_checks
-from django.db import transaction
 from rest_framework import serializers
 
-from webhooks_app import create_endpoint, emit, event_type
-from webhooks_app.destinations import memory
+from tests.support.memory_queue import QUEUE_URL, allow_memory_queue, deliver
+from webhooks_app import create_endpoint, event_type
 from webhooks_app.exceptions import ConfigurationError
-from webhooks_app.worker import inline
+
+__all__ = ["allow_memory_queue"]
 
 pytestmark = pytest.mark.django_db
-QUEUE_URL = "memory://localhost/orders"
-
-
-@pytest.fixture(autouse=True)
-def _settings(configure):
-    configure(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory"])
-
-
-def deliver(event_type, data):
-    """Emit an event, and return the envelope that the last endpoint received."""
-    with transaction.atomic():
-        emit(event_type, data)
-    inline.run()
-    return json.loads(memory.records_in("orders")[-1].body)
 
 
 class Card(serializers.Serializer):

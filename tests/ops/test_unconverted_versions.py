@@ -1,30 +1,14 @@
 """An endpoint that is pinned to an old version without a converter is reported."""
 
-import json
-
 import pytest
-from django.db import transaction
 
-from webhooks_app import create_endpoint, emit, event_type, event_types
-from webhooks_app.destinations import memory
+from tests.support.memory_queue import QUEUE_URL, allow_memory_queue, deliver
+from webhooks_app import create_endpoint, event_type, event_types
 from webhooks_app.ops.doctor import versions
-from webhooks_app.worker import inline
+
+__all__ = ["allow_memory_queue"]
 
 pytestmark = pytest.mark.django_db
-QUEUE_URL = "memory://localhost/orders"
-
-
-@pytest.fixture(autouse=True)
-def _settings(configure):
-    configure(QUEUE="poll", DEV_RECEIVERS=True, DESTINATIONS=["memory"])
-
-
-def deliver(event_type, data):
-    """Emit an event, and return the envelope that the last endpoint received."""
-    with transaction.atomic():
-        emit(event_type, data)
-    inline.run()
-    return json.loads(memory.records_in("orders")[-1].body)
 
 
 def convert(event_type, data, source, target):

@@ -10,8 +10,8 @@ import json
 import logging
 import math
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
-from functools import cache, cached_property
+from dataclasses import replace
+from functools import cache
 from typing import Any, NamedTuple
 
 from django.utils.functional import Promise
@@ -19,7 +19,7 @@ from django.utils.functional import Promise
 from ..core.events.payload import remove_paths
 from ..core.events.redaction import Redactions, list_misspelled_patterns, list_redacted_paths
 from ..core.events.spelling import list_intended_types, respell_pattern
-from ..core.events.versions import SCHEMA_VERSION, PinnedVersions
+from ..core.events.versions import SCHEMA_VERSION
 from ..core.matching.subscriptions import (
     ALL_EVENTS_PATTERN,
     EVENT_TYPE,
@@ -32,20 +32,12 @@ from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
 from ..runtime.cache import ExpiringCache
 from ..runtime.logs import LogLimiter
-from .connections import Connection, connections, find_connections, list_model_event_types
+from .connections import find_connections, list_model_event_types
+from .definition import EventType as EventType
 from .examples import to_serialized_value
-from .schemas import (
-    Schema,
-    SchemaViolation,
-    Validator,
-    build_published_schema,
-    build_schema,
-    compile_schema,
-    find_first_error,
-    has_path,
-    has_write_only_path,
-)
-from .sources import find_password_paths, get_schema_class, is_same_or_subclass
+from .inheritance import clear_class_fields, find_class_fields, inherit_personal_fields, share_personal_fields
+from .schemas import Schema, build_schema, compile_schema, has_path
+from .sources import find_password_paths
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -53,105 +45,6 @@ MAX_VERSION = 1_000
 
 _retired_warnings = LogLimiter(seconds=math.inf)
 _spelling_warnings = LogLimiter(seconds=math.inf)
-
-
-@dataclass(frozen=True)
-class EventType:
-    """A registered event type. See `event_type()` for the fields."""
-
-    name: str
-    permission: str | None = None
-    description: str | Promise = ""
-    example: Any = field(default=None, hash=False)
-    title: str | Promise = ""
-    version: int = 1
-    schema: Schema | None = field(default=None, hash=False)
-    # The type's own personal fields, followed by those that other types declare for the same class.
-    personal: tuple[str, ...] = ()
-    validator: Validator | None = field(default=None, repr=False, compare=False)
-    previous_schemas: Mapping[int, Schema] = field(default_factory=dict, hash=False)
-    # The `schema` argument of `event_type()`.
-    schema_source: Any = field(default=None, repr=False, compare=False)
-    # False for a connected model's type that is only offered to customers, without a description.
-    is_registered: bool = field(default=True, repr=False)
-    # Whether `connect_model()` registered the type, so that `event_type()` can replace it.
-    is_generated: bool = field(default=False, repr=False)
-    retired: bool = False
-    # The `previous_schemas` argument of `event_type()`.
-    previous_sources: Mapping[int, Any] = field(default_factory=dict, repr=False, compare=False)
-    # The `personal` argument of `event_type()`.
-    own_personal: tuple[str, ...] = field(default=(), repr=False)
-    # The fields that the schemas no longer declare, because the type's model events omit users' passwords.
-    password_paths: frozenset[str] = field(default=frozenset(), repr=False, compare=False)
-
-    @cached_property
-    def schema_classes(self) -> dict[int, Any]:
-        """The class that describes each version, for the versions that have one."""
-        sources = {**self.previous_sources, self.version: self.schema_source}
-        return {version: cls for version, source in sources.items() if (cls := get_schema_class(source))}
-
-    @cached_property
-    def personal_by_class(self) -> list[tuple[Any, set[str]]]:
-        """The class of each version, with the type's own personal fields in that version."""
-        classes = self.schema_classes if self.own_personal else {}
-        return [(cls, self.select_fields(self.own_personal, version)) for version, cls in classes.items()]
-
-    @cached_property
-    def published_schema(self) -> Schema:
-        """The schema for the lock file, in which personal fields are optional. Empty without a schema."""
-        return build_published_schema(self.schema, self.personal) if self.schema else {}
-
-    @cached_property
-    def normalized_schema(self) -> Schema:
-        """The schema in the form that the functions in `core` read. Empty without a schema."""
-        return normalize(self.schema) if self.schema else {}
-
-    @cached_property
-    def current_personal(self) -> tuple[str, ...]:
-        """The personal fields, except those that only previous schemas have."""
-        if self.schema is None or not self.previous_schemas:
-            return self.personal
-        return tuple(path for path in self.personal if _declares(self.schema, self.schema_source, path))
-
-    def declares(self, path: str) -> bool:
-        """Return whether any version of the type declares a field."""
-        if path in self.password_paths:
-            return True
-        return _declares(self.schema or {}, self.schema_source, path) or any(
-            _declares(schema, self.previous_sources.get(version), path)
-            for version, schema in self.previous_schemas.items()
-        )
-
-    def get_sent_version(self, pinned: PinnedVersions | None) -> int:
-        """Return the version in which an endpoint with this pin receives new events."""
-        return pinned.get(self.name).schema if pinned and pinned.covers(self.name) else self.version
-
-    def lacks_schema(self, version: int) -> bool:
-        """Return whether the type has a schema, but none for this earlier version."""
-        return self.schema is not None and version < self.version and version not in self.previous_schemas
-
-    def select_fields(self, paths: Collection[str], version: int | None = None) -> set[str]:
-        """Return the paths that a version declares, by default the current one. Without a schema, all."""
-        if version is None or version == self.version:
-            schema = self.schema
-            source = self.schema_source
-        else:
-            schema = self.previous_schemas.get(version)
-            source = self.previous_sources.get(version)
-        return {
-            path
-            for path in paths
-            if not schema or path in self.password_paths or _declares(schema, source, path)
-        }
-
-    def find_schema_error(self, data: Any) -> SchemaViolation | None:
-        """Return the first validation error in parsed JSON data, or None if the data is valid."""
-        return None if self.validator is None else find_first_error(self.validator, data)
-
-
-def _declares(schema: Schema, source: Any, path: str) -> bool:
-    # A serializer's write-only field is not in the schema, but the project can still put it in an event.
-    return has_path(schema, path) or has_write_only_path(source, path)
 
 
 class _UnregisteredType(NamedTuple):
@@ -162,9 +55,8 @@ class _UnregisteredType(NamedTuple):
 
 
 _types: dict[str, EventType] = {}
-# These caches are derived from the registered types and the connections.
+# This cache is derived from the registered types and the connections.
 _unregistered_types: ExpiringCache[str, _UnregisteredType] = ExpiringCache(max_entries=1_000)
-_class_fields: ExpiringCache[Any, frozenset[str]] = ExpiringCache(max_entries=1_000)
 
 
 def event_type(
@@ -250,30 +142,7 @@ def register_generated_type(definition: EventType) -> None:
 def _store(definition: EventType) -> None:
     _types[definition.name] = definition
     clear_caches()
-    for cls, _ in _list_declared_fields(definition):
-        _types.update({name: _inherit_personal_fields(_types[name]) for name in _list_types_using(cls)})
-
-
-def _list_declared_fields(definition: EventType) -> list[tuple[Any, set[str]]]:
-    """Return each class or connection that builds a type's data, with the type's own personal fields."""
-    if not definition.own_personal:
-        return []
-    paths = definition.select_fields(definition.own_personal)
-    connected = [(_get_builder(connection), paths) for connection in find_connections(definition.name)]
-    return [*definition.personal_by_class, *connected]
-
-
-def _get_builder(connection: Connection) -> Any:
-    """Return a connection's class, or else the connection, because a function can serve unrelated models."""
-    return connection.schema_class or connection
-
-
-def _list_types_using(schema_class: Any) -> list[str]:
-    """Return the registered types whose schema or connection has the class, or a subclass of it."""
-    uses = [(name, cls) for name, definition in _types.items() for cls in definition.schema_classes.values()]
-    for connection in connections.values():
-        uses += [(name, _get_builder(connection)) for name in connection.events.values() if name in _types]
-    return [name for name, cls in uses if is_same_or_subclass(cls, schema_class)]
+    _types.update(share_personal_fields(definition, _types))
 
 
 def refresh_types(names: Collection[str]) -> None:
@@ -287,7 +156,7 @@ def refresh_types(names: Collection[str]) -> None:
 def clear_caches() -> None:
     """Forget what has been derived from the registered types and the connections."""
     _unregistered_types.clear()
-    _class_fields.clear()
+    clear_class_fields()
     _list_protected_model_types.cache_clear()
 
 
@@ -297,7 +166,7 @@ def _complete(definition: EventType) -> EventType:
     if definition.schema or definition.example is not None:
         for connection in find_connections(definition.name):
             paths |= connection.list_password_paths(definition.schema_source)
-    return _inherit_personal_fields(omit_passwords(definition, frozenset(paths)))
+    return inherit_personal_fields(omit_passwords(definition, frozenset(paths)), _types)
 
 
 def omit_passwords(definition: EventType, paths: frozenset[str]) -> EventType:
@@ -323,36 +192,6 @@ def omit_passwords(definition: EventType, paths: frozenset[str]) -> EventType:
     )
 
 
-def _inherit_personal_fields(definition: EventType) -> EventType:
-    """Add the personal fields that other types declare for the classes of a type and of its connections."""
-    known = set(definition.personal)
-    added: set[str] = set()
-    for version, cls in definition.schema_classes.items():
-        added |= definition.select_fields(_find_class_fields(cls) - known, version)
-    for connection in find_connections(definition.name):
-        if connection.schema_class not in definition.schema_classes.values():
-            added |= _find_class_fields(_get_builder(connection)) - known
-    if not added:
-        return definition
-    inherited = sorted((known | added) - set(definition.own_personal))
-    return replace(definition, personal=(*definition.own_personal, *inherited))
-
-
-def _find_class_fields(schema_class: Any) -> frozenset[str]:
-    """Return the personal fields that the registered types declare for a class or its base classes."""
-    paths = _class_fields.get(schema_class)
-    if paths is None:
-        paths = frozenset(
-            path
-            for definition in _types.values()
-            for cls, own_paths in _list_declared_fields(definition)
-            if is_same_or_subclass(schema_class, cls)
-            for path in own_paths
-        )
-        _class_fields.set(schema_class, paths, math.inf)
-    return paths
-
-
 def _inspect_unregistered_type(name: str) -> _UnregisteredType:
     result = _unregistered_types.get(name)
     if result is None:
@@ -373,7 +212,7 @@ def list_protected_types() -> list[EventType]:
 @cache
 def _list_protected_model_types() -> list[EventType]:
     names = sorted(list_model_event_types() - _types.keys()) if _types else []
-    connected = (_inherit_personal_fields(EventType(name, is_registered=False)) for name in names)
+    connected = (inherit_personal_fields(EventType(name, is_registered=False), _types) for name in names)
     return [definition for definition in connected if definition.personal]
 
 
@@ -385,7 +224,7 @@ def get_personal_paths(name: str, schema_class: Any = None) -> tuple[str, ...]:
     paths = (_types.get(name) or _inspect_unregistered_type(name)).personal
     if schema_class is None:
         return paths
-    return (*paths, *sorted(_find_class_fields(schema_class).difference(paths)))
+    return (*paths, *sorted(find_class_fields(schema_class, _types).difference(paths)))
 
 
 def get_intended_types(name: str) -> tuple[str, ...] | None:

@@ -343,11 +343,11 @@ def drain_pool_process(**_: Any) -> None:
     from .worker.shutdown import ignore_sigterm
 
     with ignore_sigterm(_worker.pool):
-        drain()
+        drain(is_pool_process=True)
 
 
 @signals.worker_shutdown.connect(dispatch_uid="webhooks_app.drain")
-def drain(**_: Any) -> None:
+def drain(*, is_pool_process: bool = False, **_: Any) -> None:
     """Finish the work that this process has started, during a warm shutdown."""
     if "webhooks_app.worker.background" not in sys.modules:
         return  # This process serves other queues.
@@ -357,7 +357,7 @@ def drain(**_: Any) -> None:
     if supervisor.present is None:
         shutdown.drain(_list_services())
     else:
-        supervisor.present.drain()
+        supervisor.present.drain(is_pool_process=is_pool_process)
         # A test suite can start another worker in this process.
         supervisor.present = None
         _worker.pool = None

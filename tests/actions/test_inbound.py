@@ -10,7 +10,7 @@ from tests.support.actions.jobs import finished
 from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.models import InboundEvent
+from webhooks_app.models import HandlerRun, InboundEvent
 
 pytestmark = pytest.mark.django_db
 State = InboundEvent.State
@@ -30,6 +30,18 @@ def test_old_events_are_pruned_unless_pending():
     sent("waits", days=31, state=State.PENDING)
     assert prune().inbound == 1
     assert set(InboundEvent.objects.values_list("event_id", flat=True)) == {"young", "waits"}
+
+
+def test_finished_handlers_are_remembered_for_as_long_as_their_event():
+    for event in (sent("old", days=40), sent("waits", days=35, state=State.PENDING), sent("young", days=9)):
+        HandlerRun.objects.create(
+            event_received_at=event.received_at, event_key=event.pk, handler=event.event_id
+        )
+    prune()
+    assert set(HandlerRun.objects.values_list("handler", flat=True)) == {"waits", "young"}
+    InboundEvent.objects.all().delete()
+    prune()
+    assert not HandlerRun.objects.exists()
 
 
 def test_events_are_kept_while_providers_can_retry(settings):

@@ -12,11 +12,10 @@ from django.utils import timezone
 
 from tests.support.pages import rows
 from tests.support.pages.admin import list_url, listed, page_url
+from tests.support.providers.signing import handled
 from webhooks_app.admin import base
-from webhooks_app.core.inbound_marks import add_handler_mark
-from webhooks_app.inbound.processing import claim_events
+from webhooks_app.inbound.processing import claim_events, process_due
 from webhooks_app.models import AuditEntry, InboundEvent
-from webhooks_app.pages import texts
 
 pytestmark = pytest.mark.django_db
 State = InboundEvent.State
@@ -148,8 +147,14 @@ def test_permissions(staff: Any) -> None:
     )
 
 
-@pytest.mark.parametrize("headers", [{"content-type": "text/plain"}, {":query": "order=1"}])
-def test_page_shows_the_headers_without_the_handler_mark(boss, headers):
-    event = rows.inbound(headers=add_handler_mark(headers))
-    page = boss.get(page_url("inboundevent", event.pk)).text
-    assert texts.render_json(headers) in page
+def test_only_repeating_calls_a_handler_that_has_finished(boss):
+    """A stale page or a second click must not repeat a handler's writes."""
+    event = rows.inbound()
+    first = handled(event.provider)
+    assert "Repeat all handlers&quot;." in act(boss, "process_selected", event)
+    added = handled(event.provider)
+    assert (len(first), len(added)) == (1, 1)
+    assert "Action completed for 1 item." in act(boss, "repeat_selected", event)
+    process_due()
+    assert (len(first), len(added)) == (2, 2)
+    assert AuditEntry.objects.latest("pk").action == "inbound_event.repeated"

@@ -8,7 +8,6 @@ import pytest
 from tests.conformance.driving import now
 from tests.conformance.monitoring import Monitor, scrape
 from tests.support.actions.builders import OPERATOR
-from webhooks_app.core.inbound_marks import add_handler_mark
 from webhooks_app.extensions import InboundProvider, ParsedEvent
 from webhooks_app.inbound import handlers, webhook_handler
 from webhooks_app.inbound.actions import erase_body
@@ -54,7 +53,12 @@ def watch(clock):
 
 
 def receive(event_type="invoice.paid", **columns):
-    defaults = {"headers": add_handler_mark({}), "next_at": now(), "received_at": now(), "body": b"{}"}
+    defaults = {
+        "handlers": [f"{__name__}.broken_types.<locals>.handle"],
+        "next_at": now(),
+        "received_at": now(),
+        "body": b"{}",
+    }
     return InboundEvent.objects.create(
         provider="stripe", event_id=str(next(_numbers)), type=event_type, **defaults | columns
     )
@@ -115,7 +119,7 @@ def test_running_fourth_attempt_has_not_failed_yet():
 
 
 def test_events_from_before_an_upgrade_cause_no_alert(watch):
-    columns = {"headers": {}, "received_at": now() - timedelta(days=3)}
+    columns = {"handlers": None, "received_at": now() - timedelta(days=3)}
     receive(state="failed", attempts=13, error="KeyError", next_at=None, finished_at=now(), **columns)
     receive("invoice.created", attempts=1, claim="0" * 32, **columns)
     assert watch(3, minutes=10) == []
@@ -167,9 +171,9 @@ def test_request_that_a_providers_class_cannot_read_is_reported(watch, product, 
     InboundEvent.objects.update(next_at=now(), received_at=now())
     (alert,) = watch(6, minutes=6)
     assert "1 from shop with provider_class_error" in alert
-    assert "resend" in alert
-    assert "webhooks_retry_inbound" not in alert
-    assert "This worker has no handler" not in caplog.text
+    assert "parsed again" in alert
+    assert "webhooks_retry_inbound" in alert
+    assert "This worker lacks a handler" not in caplog.text
 
     erase_body(OPERATOR, InboundEvent.objects.get())
     assert find_problems() == []

@@ -1,14 +1,21 @@
 """A project's provider class fails closed, loses no authentic request, and is never chosen by a sender."""
 
+import base64
 import sys
+from datetime import timedelta
 
 import pytest
 from django.core import checks
 from django.test import Client, RequestFactory
+from django.utils import timezone
 
+from tests.support.actions.builders import OPERATOR
 from tests.support.providers.signing import handled
+from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.extensions import InboundProvider, ParsedEvent
 from webhooks_app.inbound import Proof, views
+from webhooks_app.inbound.actions import erase_body, process_again
+from webhooks_app.inbound.processing import process_due
 from webhooks_app.models import InboundEvent
 
 pytestmark = pytest.mark.django_db
@@ -16,6 +23,8 @@ pytestmark = pytest.mark.django_db
 SECRET = "the-signing-secret"
 BODY = '{"id": 7, "card": "private"}'
 URL = "/webhooks/in/shop/"
+OLD_KEY = base64.b64encode(b"o" * 32).decode()
+NEW_KEY = base64.b64encode(b"n" * 32).decode()
 
 
 class Shop(InboundProvider):
@@ -67,7 +76,8 @@ def use(settings, monkeypatch):
             name = "Changed"
             monkeypatch.setitem(globals(), name, changed)
         account = {"scheme": f"{__name__}.{name}", "secrets": ["previous", SECRET]}
-        settings.WEBHOOKS = {"TESTING": True, "INBOUND_SECRETS": {"shop": account, "shop/acme": account}}
+        accounts = {"shop": account, "shop/acme": account}
+        settings.WEBHOOKS = {"TESTING": True, "MASTER_KEYS": [OLD_KEY], "INBOUND_SECRETS": accounts}
 
     return configure
 
@@ -166,6 +176,68 @@ def test_request_is_kept_and_an_error_is_logged_if_its_events_cannot_be_listed(u
     use()
     post()
     assert [event.id for event in handled("shop", "paid")] == ["7"]
+    assert list(InboundEvent.objects.values_list("event_id", "state")) == [("7", "processed")]
+
+
+def read_batch(self, request):
+    prefix = f"{request.tenant}/{request.query['page']}/{request.headers['X-Batch']}"
+    return [ParsedEvent(f"{prefix}/{number}", "paid", b"%d" % number) for number in request.json()]
+
+
+def retry_all():
+    for event in InboundEvent.objects.all():
+        process_again(OPERATOR, event)
+    process_due()
+
+
+@pytest.mark.parametrize("state", ["pending", "failed"])
+def test_stored_requests_are_handled_after_the_class_is_fixed(use, state):
+    use(events=fail)
+    for batch in ("a", "b", "a"):
+        post(f"{URL}acme/?page=1", "[1, 2]", **{"x-batch": batch, "x-region": "eu"})
+    seen = handled("shop")
+    assert seen == []
+    assert set(InboundEvent.objects.values_list("state", "error")) == {("pending", "provider_class_error")}
+    assert SECRET not in str(list(InboundEvent.objects.values()))
+    received_at = InboundEvent.objects.earliest("pk").received_at
+    InboundEvent.objects.update(state=state)
+
+    use(events=read_batch)
+    retry_all()
+    assert sorted(event.id for event in seen) == ["acme/1/a/1", "acme/1/a/2", "acme/1/b/1", "acme/1/b/2"]
+    assert (seen[0].data, seen[0].tenant, seen[0].received_at) == (1, "acme", received_at)
+    assert seen[0].headers == {"content-type": "application/json", "x-region": "eu"}
+    assert list(InboundEvent.objects.values_list("state", "unparsed_request")) == [("processed", None)] * 4
+
+
+@pytest.mark.parametrize("state", ["pending", "failed"])
+def test_request_that_was_stored_without_its_other_headers_is_parsed_again(use, state):
+    use()
+    InboundEvent.objects.create(
+        provider="shop",
+        event_id="sha256:1",
+        body=BODY.encode(),
+        headers={":query": "&&"},
+        error="provider_class_error",
+        state=state,
+        next_at=timezone.now() + timedelta(hours=1),
+    )
+    seen = handled("shop")
+    retry_all()
+    assert [(event.id, event.type, event.query) for event in seen] == [("7", "paid", {})]
+
+
+def test_stored_request_survives_a_key_rotation_but_not_an_erasure(use, settings):
+    use(events=fail)
+    post(body='{"id": 1}', **{"x-type": "sent"})
+    post(body='{"id": 2}')
+    erase_body(OPERATOR, InboundEvent.objects.latest("pk"))
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [NEW_KEY, OLD_KEY]}
+    assert reencrypt_secrets().done == 1
+    use()
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [NEW_KEY]}
+    assert [(event.id, event.type) for event in handled("shop")] == [("1", "sent")]
+    assert not InboundEvent.objects.filter(unparsed_request__isnull=False).exists()
 
 
 def test_get_request_is_only_ever_a_verified_handshake(use):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from webhooks_app.inbound import InboundWebhook, handlers, webhook_handler
+from webhooks_app.inbound import handlers, webhook_handler
 
 
 @pytest.mark.parametrize(
@@ -33,9 +33,21 @@ from webhooks_app.inbound import InboundWebhook, handlers, webhook_handler
 )
 def test_handler_pattern_matches_literally_or_as_a_glob(pattern, matching, other):
     webhook_handler("stripe", pattern)(print)
-    called = [
-        name
-        for name in (matching, other)
-        if any(handlers.match_handlers(InboundWebhook("stripe", name, b"")))
-    ]
+    called = [name for name in (matching, other) if handlers.match_handlers("stripe", name, {})]
     assert called == [matching]
+
+
+@pytest.mark.parametrize(
+    ("provider", "headers", "name", "event_type", "is_called"),
+    [
+        ("github", {}, "pull_request", "pull_request.opened", True),
+        ("github", {}, "pull_request", "pull_request_review.submitted", False),
+        ("github", {}, "pull_request.closed", "pull_request.opened", False),
+        ("enterprise", {"x-github-event": "issues"}, "issues", "issues.closed", True),
+        ("adyen", {}, "CAPTURE", "CAPTURE.false", False),
+        ("stripe", {}, "customer", "customer.deleted", False),
+    ],
+)
+def test_only_githubs_own_name_matches_all_actions(provider, headers, name, event_type, is_called):
+    webhook_handler(provider, name)(print)
+    assert bool(handlers.match_handlers(provider, event_type, headers)) is is_called

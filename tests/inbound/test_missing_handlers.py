@@ -1,14 +1,20 @@
 """An event for which any process had a handler is never ignored, and a mistyped handler is logged."""
 
+from datetime import timedelta
+
 import pytest
 
+from tests.support.pipeline.fixtures import clock
 from tests.support.providers.requests import NOW, REQUESTS
 from tests.support.providers.signing import handled
 from webhooks_app.db.transactions import db_now
 from webhooks_app.inbound import handlers, store, webhook_handler
-from webhooks_app.inbound.processing import process_due
+from webhooks_app.inbound.processing import claim_events, extend_claims, process_due, process_event
 from webhooks_app.inbound.providers import PROVIDERS, InboundRequest
+from webhooks_app.inbound.triage import HANDOVER_TIME, MAX_CANDIDATES, PAGE_SIZE, triage_events
 from webhooks_app.models import InboundEvent
+
+__all__ = ["clock"]
 
 pytestmark = pytest.mark.django_db
 
@@ -49,7 +55,7 @@ def test_event_waits_for_a_worker_with_its_handler(name, caplog):
     forget_handlers()
     process_due()
     assert get_outcomes() == {("pending", "handler_missing")}
-    assert "This worker has no handler for inbound event" in caplog.text
+    assert "This worker lacks a handler for inbound event" in caplog.text
 
     seen = handled(provider)
     retry()
@@ -57,16 +63,99 @@ def test_event_waits_for_a_worker_with_its_handler(name, caplog):
     assert get_outcomes() == {("processed", "")}
 
 
-def test_event_fails_if_no_worker_ever_has_its_handler(caplog):
-    webhook_handler("stripe")(print)
-    receive("stripe")
+def deploy(calls, *names, failing=()):
+    """Replace this process's handlers. A name such as `a2` is the handler `a` after a rename."""
     forget_handlers()
-    for _ in range(12):
+    for name in names:
+
+        def handle(webhook, name=name):
+            if name in failing:
+                raise KeyError
+            calls.append(name[0])
+
+        handle.__qualname__ = name
+        webhook_handler("stripe")(handle)
+
+
+@pytest.mark.parametrize("outdated", [[], ["a"], ["b"]])
+def test_outdated_worker_uses_up_no_attempts(outdated):
+    calls = []
+    deploy(calls, "a", "b")
+    receive("stripe")
+    deploy(calls, *outdated)
+    for _ in range(15):
         retry()
         assert get_outcomes() == {("pending", "handler_missing")}
+    assert InboundEvent.objects.get().attempts == 0
+    deploy(calls, "a", "b")
     retry()
-    assert get_outcomes() == {("failed", "handler_missing")}
-    assert "failed permanently" in caplog.text
+    assert (sorted(calls), get_outcomes()) == (["a", "b"], {("processed", "")})
+
+
+@pytest.mark.parametrize(
+    ("deployed", "expected_calls", "error"),
+    [
+        (["a", "b"], "ab", ""),
+        (["a2", "b"], "ab", ""),
+        (["b", "a2"], "ab", ""),
+        (["a", "b2"], "ab", ""),
+        (["a2", "b2"], "ab", ""),
+        (["c", "a", "b"], "acb", ""),
+        (["b"], "ab", ""),
+        (["a"], "a", "handler_missing"),
+        (["a2", "b", "c"], "ab", "handler_missing"),
+    ],
+)
+def test_finished_handler_is_not_repeated_after_a_deployment(deployed, expected_calls, error):
+    calls = []
+    deploy(calls, "a", "b", failing=["b"])
+    receive("stripe")
+    process_due()
+    deploy(calls, *deployed)
+    retry()
+    retry()
+    assert "".join(calls) == expected_calls
+    assert get_outcomes() == {("pending" if error else "processed", error)}
+
+
+def work(limit):
+    """Do one round of a worker that is not the only one."""
+    claimed = claim_events("default", limit, triage_events("default").candidates)
+    if claimed:
+        extend_claims("default", claimed)
+    for event in claimed:
+        process_event("default", event)
+
+
+@pytest.mark.parametrize("outdated", [[], ["a"], ["a", "c"]])
+def test_outdated_worker_leaves_a_backlog_to_a_slow_current_one(outdated, clock):
+    calls = []
+    deploy(calls, "a", "b")
+    receive("stripe")
+    columns = InboundEvent.objects.values("provider", "type", "body", "handlers").get()
+    InboundEvent.objects.bulk_create(
+        InboundEvent(event_id=str(number), **columns) for number in range(PAGE_SIZE + MAX_CANDIDATES)
+    )
+    InboundEvent.objects.update(next_at=db_now("default"))
+    for number in range(8):
+        clock.advance(seconds=5)
+        InboundEvent.objects.create(provider="github", event_id=str(number), next_at=db_now("default"))
+        deploy(calls, *outdated)
+        pushes = []
+        webhook_handler("github")(pushes.append)
+        work(4)
+        assert len(pushes) == 1, "the backlog must not hide other events"
+        deploy(calls, "a", "b")
+        work(1)
+    assert "".join(calls) == "ab" * 8
+    waiting = InboundEvent.objects.filter(state="pending")
+    assert set(waiting.values_list("attempts", "error")) == {(0, "")}
+
+    # The current worker has ended.
+    deploy(calls)
+    clock.advance(seconds=(HANDOVER_TIME + timedelta(minutes=1)).total_seconds())
+    work(4)
+    assert waiting.filter(attempts=0, error="handler_missing").count() == PAGE_SIZE
 
 
 def test_event_is_ignored_if_the_web_process_only_has_other_handlers(caplog):
@@ -90,7 +179,6 @@ def test_failed_attempt_of_a_handler_that_only_workers_import_is_not_forgotten()
 @pytest.mark.parametrize(
     ("types", "event_type", "suggestion"),
     [
-        (["pull_request"], "pull_request.opened", "pull_request.*"),
         (["push", "bounce"], "Bounce.HardBounce", "Bounce.*"),
         (["customer.subscription"], "customer.subscription.deleted", "customer.subscription.*"),
         (["Invoice.Paid"], "invoice.paid", "invoice.paid"),
@@ -103,11 +191,11 @@ def test_failed_attempt_of_a_handler_that_only_workers_import_is_not_forgotten()
 def test_handler_that_narrowly_misses_a_type_is_logged_once(
     types, event_type, suggestion, has_other_handler, caplog
 ):
-    seen = handled("github", *types)
+    seen = handled("shop", *types)
     if has_other_handler:
-        handled("github")
+        handled("shop")
     for number in range(2):
-        InboundEvent.objects.create(provider="github", event_id=str(number), type=event_type, body=b"{}")
+        InboundEvent.objects.create(provider="shop", event_id=str(number), type=event_type, body=b"{}")
         process_due()
     hints = [record.getMessage().partition("Did you mean ")[2] for record in caplog.records]
     assert hints == ([f"{suggestion!r}?"] if suggestion else [])

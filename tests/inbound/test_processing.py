@@ -1,4 +1,4 @@
-"""Handlers are called at least once, are retried on failure, and never run concurrently for one event."""
+"""Handlers are called, are retried on failure, and never run concurrently for one event."""
 
 import threading
 from asyncio import CancelledError

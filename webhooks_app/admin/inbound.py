@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, ClassVar
 
 from django.contrib import admin
@@ -9,8 +10,7 @@ from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
 from .. import conf
-from ..actions.access.actor import APP_LABEL, CHANGE_INBOUND
-from ..core.inbound_marks import remove_handler_mark
+from ..actions.access.actor import APP_LABEL, CHANGE_INBOUND, Actor
 from ..core.text.search import has_digit
 from ..core.text.trimming import trim
 from ..inbound.actions import erase_body, process_again
@@ -80,6 +80,13 @@ def _looks_like_type(term: str) -> bool:
     return " " not in term and ("." in term or not has_digit(term))
 
 
+def _process_unfinished(actor: Actor, event: InboundEvent) -> str | None:
+    process_again(actor, event)
+    if event.state == State.PROCESSED:
+        return 'handlers that have finished it are skipped. To call them too, choose "Repeat all handlers".'
+    return None
+
+
 class InboundEventAdmin(ReadOnlyAdmin):
     """Shows inbound events and their processing state."""
 
@@ -100,7 +107,7 @@ class InboundEventAdmin(ReadOnlyAdmin):
     search_help_text = (
         "Search by the provider's event ID, the number in the log, type, customer name or tenant:ID."
     )
-    actions = ("process_selected", "erase_selected")
+    actions = ("process_selected", "repeat_selected", "erase_selected")
     fields = (
         "event_id_display",
         "number",
@@ -162,7 +169,7 @@ class InboundEventAdmin(ReadOnlyAdmin):
     @admin.display(description="headers")
     def headers_display(self, event: InboundEvent) -> str:
         """Return the stored headers."""
-        return texts.render_json(remove_handler_mark(event.headers))
+        return texts.render_json(event.headers)
 
     @admin.display(description="body")
     def body_display(self, event: InboundEvent) -> str:
@@ -172,7 +179,13 @@ class InboundEventAdmin(ReadOnlyAdmin):
     @admin.action(description="Process again", permissions=["manage"])
     def process_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Make the selected finished and waiting events due now."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), process_again)
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), _process_unfinished)
+
+    @admin.action(description="Repeat all handlers", permissions=["manage"])
+    def repeat_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        """Call the handlers of the selected events again, including those that have finished."""
+        repeat = partial(process_again, repeat=True)
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), repeat)
 
     @admin.action(description="Erase the body", permissions=["manage"])
     def erase_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:

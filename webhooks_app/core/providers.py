@@ -7,6 +7,8 @@ from typing import Any, Final
 
 # The maximum age of a signature from a provider that signs each attempt separately.
 MAX_SIGNATURE_AGE_SECONDS: Final = 300
+# The error of a request whose events a project's provider class could not list.
+PROVIDER_CLASS_ERROR: Final = "provider_class_error"
 
 
 class RequestRejected(Exception):

@@ -85,9 +85,11 @@ def supervise_connection(
 
 def watch_connection(connection: Any, *, can_extend: bool = True) -> None:
     """Give deadlines to the calls that the calling thread makes on one of Django's connections."""
-    if not isinstance(connection.wrap_database_errors, _CallCounter):
+    counter = connection.wrap_database_errors
+    if not isinstance(counter, _CallCounter):
         counter = connection.wrap_database_errors = _CallCounter(connection, can_extend=can_extend)
-        _watchdog.get().add(counter)
+    counter.thread = threading.current_thread()  # The connection can come from a thread that has ended.
+    _watchdog.get().add(counter)
 
 
 def get_confirmed_wait_time(thread: threading.Thread) -> float:

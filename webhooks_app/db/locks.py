@@ -18,6 +18,8 @@ from .transactions import Deferred, Tx
 SWEEP_LOCK = "tick"
 # The row whose `value` is the Unix time at which a worker last started to handle an inbound event.
 INBOUND_PROGRESS = "inbound"
+# The prefix of a row for each inbound handler. `value` is the Unix time at which a busy worker last had it.
+HANDLER_PREFIX = "handler:"
 # The row whose `value` is the Unix time at which a worker last finished sending alerts and owner emails.
 # Until then, it is the start of the first run.
 NOTIFICATIONS_COMPLETED = "notifications:completed"

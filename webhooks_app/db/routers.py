@@ -89,6 +89,17 @@ class DedicatedDatabaseRouter:
         return None
 
 
+def get_handler_database() -> str:
+    """Return the alias in which finished inbound handlers are recorded.
+
+    A record must commit with the handler's writes, so it goes to the default database if that has the table.
+    """
+    has_table = DEFAULT_DB_ALIAS in _get_app_aliases() and (
+        connections[DEFAULT_DB_ALIAS].vendor in SUPPORTED_VENDORS
+    )
+    return DEFAULT_DB_ALIAS if has_table else conf.current().DATABASE
+
+
 @contextmanager
 def read_from(alias: str) -> Iterator[None]:
     """Read the models that are written to `alias` from there, because a replica lacks uncommitted rows."""

@@ -41,6 +41,12 @@ def activate_tenant(tenant: Any, using: str) -> Iterator[None]:
         connection.set_tenant(previous)
 
 
+def reset_tenant(connection: Any) -> None:
+    """Return a connection to the public schema, if django-tenants is installed."""
+    if hasattr(connection, "set_schema_to_public"):
+        connection.set_schema_to_public()
+
+
 @contextmanager
 def activate_shared_schema(using: str) -> Iterator[None]:
     """Run a block in the public schema. This requires django-tenants."""

@@ -73,6 +73,20 @@ def decrypt_credential(endpoint_public_id: str, name: str, encrypted: str) -> st
     return _decrypt(encrypted, _build_credential_aad(endpoint_public_id, name))
 
 
+def encrypt_inbound_request(event_id: str, value: str) -> str:
+    """Encrypt the headers and URLs of a request from a provider. Raises ConfigurationError."""
+    return _encrypt(value, _build_request_aad(event_id))
+
+
+def decrypt_inbound_request(event_id: str, encrypted: str) -> str:
+    """Decrypt the headers and URLs of a request from a provider. Raises EncryptionError."""
+    return _decrypt(encrypted, _build_request_aad(event_id))
+
+
+def _build_request_aad(event_id: str) -> bytes:
+    return aad("webhooks_app_inboundevent", "unparsed_request", event_id)
+
+
 def _build_credential_aad(endpoint_public_id: str, name: str) -> bytes:
     return aad("webhooks_app_endpoint", "authentication", f"{endpoint_public_id}/{name}")
 

@@ -7,16 +7,19 @@ from datetime import datetime
 from typing import Final
 
 from django.db import connections, transaction
-from django.db.models import Count, Max, Min, Q, QuerySet
+from django.db.models import Case, Count, F, Max, Min, Q, QuerySet, Value, When
 
 from .. import conf
 from ..actions.access import audit
 from ..actions.access.actor import CHANGE_INBOUND, Actor, require_django_permissions, require_operator
 from ..actions.retention.erase_inbound import ERASED, erase_inbound_events
+from ..core.providers import PROVIDER_CLASS_ERROR
 from ..db import transactions
 from ..exceptions import Conflict
 from ..models import InboundEvent
 from ..pipeline import publisher
+from .handlers import match_handlers
+from .runs import filter_runs
 
 State = InboundEvent.State
 
@@ -57,8 +60,11 @@ class Group:
     last_pk: int
 
 
-def process_again(actor: Actor, event: InboundEvent) -> None:
+def process_again(actor: Actor, event: InboundEvent, *, repeat: bool = False) -> None:
     """Schedule a finished or waiting event to be processed immediately.
+
+    Args:
+        repeat: Also call the handlers that have finished the event, so that their writes happen again.
 
     Raises:
         Conflict: The event is already due, a worker holds it, or its body has been erased.
@@ -67,12 +73,17 @@ def process_again(actor: Actor, event: InboundEvent) -> None:
     _require_permission(actor)
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        if not _make_due(alias, InboundEvent.objects.using(alias).filter(pk=event.pk)):
+        row = InboundEvent.objects.using(alias).filter(pk=event.pk)
+        if not _make_due(alias, row):
             raise Conflict(
                 "the event is still pending and is due or being processed, or its body is erased",
                 fix="Only finished and waiting events that still have a body can be processed again.",
             )
-        _record_audit_entry(actor, event, "processed_again")
+        if repeat:
+            # No worker can take the event before this transaction commits.
+            filter_runs(event).delete()
+            row.update(handlers=list(match_handlers(event.provider, event.type, event.headers)) or None)
+        _record_audit_entry(actor, event, "repeated" if repeat else "processed_again")
 
 
 def preview_retry(actor: Actor, selection: Selection) -> list[Group]:
@@ -172,8 +183,10 @@ def _make_due(alias: str, rows: QuerySet[InboundEvent]) -> int:
     now = transactions.db_now(alias)
     rows = rows.filter(body__isnull=False)
     count = rows.filter(_build_waiting_filter(now)).update(next_at=now)
+    # This error can be the only sign that a row is a request that has to be parsed.
+    error = Case(When(error=PROVIDER_CLASS_ERROR, then=F("error")), default=Value(""))
     count += rows.exclude(state=State.PENDING).update(
-        state=State.PENDING, attempts=0, next_at=now, finished_at=None, error=""
+        state=State.PENDING, attempts=0, next_at=now, finished_at=None, error=error
     )
     if count:
         publisher.wake_on_commit(alias, publisher.RUN_JOBS)

@@ -5,8 +5,9 @@ import json
 import logging
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -25,6 +26,7 @@ from .proofs import Proof, get_proof
 
 logger = logging.getLogger("webhooks_app.inbound")
 
+MAX_NAME_LENGTH = 240
 _BRACKETS = re.compile(r"\[([\w.-]+)\]")
 _log_limiter = LogLimiter(seconds=math.inf)
 
@@ -81,9 +83,13 @@ class _Registration:
     types: tuple[str, ...]
     handler: Handler
 
-    def matches(self, provider: str, event_type: str) -> bool:
+    def matches(self, provider: str, event_type: str, headers: Mapping[str, str]) -> bool:
         if self.provider != provider:
             return False
+        # GitHub's own name for an event lacks the action. The header identifies an account of any name.
+        is_from_github = provider == "github" or "x-github-event" in headers
+        if is_from_github and event_type.partition(".")[0] in self.types:
+            return True
         return not self.types or any(_matches(pattern, event_type) for pattern in self.types)
 
 
@@ -111,9 +117,9 @@ _entries: list[_Registration] = []
 def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     """Register a function that handles a provider's webhooks.
 
-    The handler runs in a worker, at least once per event. Matching handlers are called in the order in which
-    they were registered. If any handler raises an exception, the event is retried with all of its handlers,
-    for up to three days. Handlers do not run in a transaction.
+    The handler runs in a worker, in a transaction that commits exactly once per event. Matching handlers are
+    called in the order in which they were registered. If one raises an exception, it and the later ones are
+    retried for up to three days.
 
     Args:
         provider: The provider's name in the URL and in INBOUND_SECRETS, such as `stripe`.
@@ -146,25 +152,33 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     return register
 
 
-def match_handlers(webhook: InboundWebhook) -> Iterator[tuple[Handler, InboundWebhook]]:
-    """Yield each matching handler with the copy of the event to pass to it."""
-    for entry in _entries:
-        if entry.matches(webhook.provider, webhook.type):
-            yield entry.handler, replace(webhook, headers=dict(webhook.headers), query=dict(webhook.query))
+def match_handlers(provider: str, event_type: str, headers: Mapping[str, str]) -> dict[str, Handler]:
+    """Return this process's handlers for an event by name, in the order of their registration."""
+    return _name_handlers(entry for entry in _entries if entry.matches(provider, event_type, headers))
 
 
-def has_handler(provider: str, event_type: str) -> bool:
-    """Return whether `match_handlers()` finds a handler for such an event in this process."""
-    return any(entry.matches(provider, event_type) for entry in _entries)
+def list_handler_names() -> list[str]:
+    """Return every name that `match_handlers()` can return in this process."""
+    return list(_name_handlers(_entries))
 
 
-def warn_about_similar_types(provider: str, event_type: str) -> None:
+def _name_handlers(entries: Iterable[_Registration]) -> dict[str, Handler]:
+    handlers: dict[str, Handler] = {}
+    counts: Counter[str] = Counter()
+    for entry in entries:
+        path = get_function_name(entry.handler)[-MAX_NAME_LENGTH:]
+        counts[path] += 1  # Lambdas and closures can share a path.
+        handlers[path if counts[path] == 1 else f"{path}#{counts[path]}"] = entry.handler
+    return handlers
+
+
+def warn_about_similar_types(provider: str, event_type: str, headers: Mapping[str, str]) -> None:
     """Log each handler that misses this type only by its case or by a suffix, once per process.
 
-    For example, GitHub calls an event `pull_request`, but its type here is `pull_request.opened`.
+    For example, Postmark calls an event `Bounce`, but its type here is `Bounce.HardBounce`.
     """
     for entry in _entries:
-        if entry.provider != provider or entry.matches(provider, event_type):
+        if entry.provider != provider or entry.matches(provider, event_type, headers):
             continue
         for pattern in entry.types:
             is_similar = f"{event_type}.".lower().startswith(f"{pattern.lower()}.")

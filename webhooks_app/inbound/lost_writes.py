@@ -3,6 +3,7 @@
 A view may still roll back with `set_rollback()`, and catch a failed insert if it has written nothing else.
 """
 
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -13,12 +14,18 @@ from ..db.broken_transactions import ErrorWatch, is_broken
 
 
 class WriteWatch(ErrorWatch):
-    """Also sees whether a view has written rows that its own savepoints have not rolled back."""
+    """Also sees whether a view has written rows that its own savepoints have not rolled back.
+
+    Attributes:
+        unnoticed_error: An error that was caught inside a nested block, whose writes were then rolled back
+            without an exception.
+    """
 
     def __init__(self, alias: str) -> None:
         super().__init__(alias)
-        self._has_written = False
-        self._had_written_by_savepoint: dict[str, bool] = {}
+        self.unnoticed_error: Exception | None = None
+        self._write_count = 0
+        self._write_counts_by_savepoint: dict[str, int] = {}
         # Django keeps the exception of the last failed write, even after its rollback.
         self._handled_failure = self.connection.rollback_exc
 
@@ -27,16 +34,19 @@ class WriteWatch(ErrorWatch):
         statement = self._read_text(sql).lstrip().upper()
         name = statement.rpartition(" ")[2]
         if statement.startswith("SAVEPOINT"):
-            self._had_written_by_savepoint[name] = self._has_written
+            self._write_counts_by_savepoint[name] = self._write_count
         elif statement.startswith("ROLLBACK TO"):
-            self._has_written = self._had_written_by_savepoint.get(name, self._has_written)
+            earlier_count = self._write_counts_by_savepoint.get(name, self._write_count)
+            if earlier_count < self._write_count and sys.exception() is None:
+                self.unnoticed_error = self.unnoticed_error or self.error
+            self._write_count = earlier_count
             self._handled_failure = self.connection.rollback_exc
             self.error = None
-        elif not self._has_written:
+        else:
             cursor = arguments[-1]["cursor"]
             # With RETURNING, SQLite counts the rows only when they are fetched.
             is_counted = self.connection.vendor != "sqlite" or cursor.description is None
-            self._has_written = may_have_written(statement, cursor.rowcount if is_counted else None)
+            self._write_count += may_have_written(statement, cursor.rowcount if is_counted else None)
         return result
 
     def _read_text(self, sql: Any) -> str:
@@ -47,7 +57,7 @@ class WriteWatch(ErrorWatch):
         """Raise an exception if an error that the view has caught will roll back its writes."""
         failure = self.connection.rollback_exc
         cause = self.error or (None if failure is self._handled_failure else failure)
-        if cause is not None and self._has_written and is_broken(self.connection):
+        if cause is not None and self._write_count and is_broken(self.connection):
             raise TransactionManagementError(
                 "The view or a signal receiver caught a database error, so the view's writes were rolled "
                 "back. @webhook runs a view in one transaction. To keep those rows, give the failing query "

@@ -2,27 +2,31 @@
 
 A worker claims an event by storing a random token in its `claim` field, which is valid until `next_at`. The
 UPDATE is conditional, so only one worker holds an event at a time. If that worker dies, the claim expires and
-the event is processed again.
+the event is processed again, without the handlers that have finished it. See `runs`.
 """
 
 import logging
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from urllib.parse import parse_qsl
 from uuid import uuid4
 
 from django.db.models import F, QuerySet
 
 from ..conf import current
-from ..core.inbound_marks import BODY_FORM_KEY, QUERY_KEY, add_handler_mark
+from ..core.handler_plans import plan_calls
+from ..core.providers import PROVIDER_CLASS_ERROR
 from ..core.retries.policies import STANDARD
 from ..db.transactions import db_now
 from ..models import InboundEvent
-from ..models.inbound import HANDLER_MISSING, WORKER_LOST
+from ..models.inbound import BODY_FORM_KEY, HANDLER_MISSING, ON_COMMIT_FAILED, QUERY_KEY, WORKER_LOST
 from ..runtime.callbacks import call_synchronously, get_function_name
 from .handlers import InboundWebhook, match_handlers
-from .schedule import build_failure, filter_due, record_progress
-from .triage import DueEvent, read_due_events, triage_events
+from .reparsing import parse_again
+from .runs import call_once, read_runs
+from .schedule import announce_handlers, build_failure, build_postponement, filter_due, record_progress
+from .triage import DueEvent, log_missing_handler, read_due_events, triage_events
 
 logger = logging.getLogger("webhooks_app.inbound")
 
@@ -56,6 +60,8 @@ def claim_events(alias: str, limit: int, candidates: Sequence[DueEvent] | None =
             if _record_failure(row, candidate, WORKER_LOST, now):
                 _log_lost_attempt(candidate)
             continue
+        if candidate.is_unparsed and candidate.unparsed_request is None:
+            row.update(unparsed_request="")  # Only its error says so, and a lost attempt would replace that.
         token = uuid4()
         if row.update(claim=token, next_at=now + CLAIM_DURATION, started_at=now, attempts=F("attempts") + 1):
             if candidate.claim:
@@ -79,19 +85,31 @@ def release_claims(alias: str, events: Collection[InboundEvent]) -> None:
 
 
 def extend_claims(alias: str, events: Collection[InboundEvent]) -> None:
-    """Extend the claims on events whose handlers are still running."""
+    """Extend the claims on events whose handlers are still running, and announce this worker's handlers."""
+    now = db_now(alias)
     # Filter by primary key as well, because the claim column has no index.
     rows = InboundEvent.objects.using(alias).filter(pk__in=[event.pk for event in events], state=PENDING)
-    rows.filter(claim__in=[event.claim for event in events]).update(next_at=db_now(alias) + CLAIM_DURATION)
+    rows.filter(claim__in=[event.claim for event in events]).update(next_at=now + CLAIM_DURATION)
+    announce_handlers(alias, now)
 
 
 def process_event(alias: str, event: InboundEvent) -> None:
     """Call the handlers of a claimed event and record the outcome."""
-    # A stored event can be pending although it has used its last attempt.
-    error = WORKER_LOST if event.attempts > STANDARD.max_attempts else _call_handlers(event)
-    now = db_now(alias)
     row = _filter_claimed(alias, event)
-    if error:
+    # A stored event can be pending although it has used its last attempt.
+    if event.attempts > STANDARD.max_attempts:
+        error = WORKER_LOST
+    elif event.unparsed_request is None:
+        error = _call_handlers(row, event)
+    elif parse_again(row, event):
+        return
+    else:
+        error = PROVIDER_CLASS_ERROR
+    now = db_now(alias)
+    if error == HANDLER_MISSING:
+        row.update(attempts=F("attempts") - 1, **build_postponement(event.received_at, now))
+        log_missing_handler(event)
+    elif error:
         _record_failure(row, event, error, now)
     else:
         row.update(state=InboundEvent.State.PROCESSED, claim=None, next_at=None, finished_at=now, error="")
@@ -101,7 +119,7 @@ def process_due() -> None:
     """Process all due events sequentially in the calling thread. This is intended for tests."""
     alias = current().DATABASE
     while True:
-        triage = triage_events(alias)
+        triage = triage_events(alias, is_only_worker=True)
         if not triage.candidates and not triage.has_more:
             return
         for candidate in triage.candidates:
@@ -109,18 +127,28 @@ def process_due() -> None:
                 process_event(alias, event)
 
 
-def _call_handlers(event: InboundEvent) -> str:
-    """Call the event's handlers until one fails. Return the error, or an empty string."""
-    handlers = list(match_handlers(_build_webhook(event)))
-    for handler, webhook in handlers:
+def _call_handlers(row: QuerySet[InboundEvent], event: InboundEvent) -> str:
+    """Call the event's unfinished handlers until one fails. Return the error, or an empty string."""
+    handlers = match_handlers(event.provider, event.type, event.headers)
+    runs = read_runs(event)
+    plan = plan_calls(event.handlers or (), list(handlers), runs)
+    # Later workers must know these names, even if this one does not survive the calls.
+    if plan.expected != event.handlers:
+        row.update(handlers=plan.expected)
+    for name, recorded_name in plan.calls.items():
+        call = partial(call_synchronously, handlers[name], _build_webhook(event))
         try:
-            call_synchronously(handler, webhook)
+            runs[recorded_name] = call_once(event, recorded_name, call)
         except KeyboardInterrupt:
             raise
         except BaseException as exception:  # Handlers can raise anything, including CancelledError.
             logger.exception("A handler failed for inbound event %s.", event.pk)
-            return f"{type(exception).__name__} in {get_function_name(handler)}"
-    return "" if handlers else HANDLER_MISSING
+            return f"{type(exception).__name__} in {get_function_name(handlers[name])}"
+    if names := [name for name, run in runs.items() if run.has_unfinished_callbacks]:
+        message = "%s has committed for inbound event %s, but an on_commit() callback did not return."
+        logger.error(message, ", ".join(names), event.pk)
+        return ON_COMMIT_FAILED
+    return "" if plan.is_complete else HANDLER_MISSING
 
 
 def _record_failure(
@@ -128,8 +156,7 @@ def _record_failure(
 ) -> bool:
     """Schedule the event's next attempt, if any. Return whether `row` still contained the event."""
     outcome = build_failure(event.attempts, error, now)
-    # If only workers import the handler, the event has no mark yet. Its retry must not be ignored.
-    is_recorded = bool(row.update(headers=add_handler_mark(event.headers), **outcome))
+    is_recorded = bool(row.update(**outcome))
     if is_recorded and outcome["state"] == InboundEvent.State.FAILED:
         logger.error("Inbound event %s failed permanently. You can reprocess it in the admin.", event.pk)
     return is_recorded

@@ -1,16 +1,26 @@
 """The queries and the retry schedule that the triage and the processing of inbound events share."""
 
+from collections.abc import Collection
 from datetime import datetime, timedelta
+from hashlib import sha256
 from random import random
 
 from django.db.models import QuerySet
 
 from ..core.retries.policies import STANDARD
-from ..core.retries.retry import get_retry_delay
-from ..db.locks import INBOUND_PROGRESS
+from ..core.retries.retry import backoff, get_retry_delay
+from ..db.locks import HANDLER_PREFIX, INBOUND_PROGRESS
 from ..models import InboundEvent, PipelineLock
+from ..models.inbound import HANDLER_MISSING
+from .handlers import list_handler_names
 
 State = InboundEvent.State
+
+# An event whose handler no worker has is offered again after a delay within these bounds.
+MIN_POSTPONEMENT_SECONDS = 5.0
+MAX_POSTPONEMENT_SECONDS = 900.0
+# A busy worker announces its handlers several times in this period.
+ANNOUNCEMENT_LIFETIME = timedelta(minutes=1)
 
 
 def filter_due(alias: str, now: datetime) -> QuerySet[InboundEvent]:
@@ -27,9 +37,37 @@ def build_failure(attempt: int, error: str, now: datetime) -> dict[str, object]:
     return {**columns, "state": State.PENDING, "next_at": now + timedelta(seconds=delay)}
 
 
+def build_postponement(received_at: datetime, now: datetime) -> dict[str, object]:
+    """Return the columns of an event whose handler no worker has. Such an event never fails permanently."""
+    age = (now - received_at).total_seconds()
+    delay = backoff(age, minimum=MIN_POSTPONEMENT_SECONDS, maximum=MAX_POSTPONEMENT_SECONDS)
+    return {"claim": None, "error": HANDLER_MISSING, "next_at": now + timedelta(seconds=delay)}
+
+
 def record_progress(alias: str, now: datetime) -> None:
     """Record that a worker is taking events, so that a backlog does not count as a stall."""
-    progress = PipelineLock(name=INBOUND_PROGRESS, value=int(now.timestamp()))
+    _store_time(alias, [INBOUND_PROGRESS], now)
+
+
+def announce_handlers(alias: str, now: datetime) -> None:
+    """Record that this worker has its handlers, so that others leave their events to it while it is busy."""
+    _store_time(alias, [_build_row_name(name) for name in list_handler_names()], now)
+
+
+def are_announced(alias: str, handler_names: Collection[str], now: datetime) -> bool:
+    """Return whether a busy worker has recently announced each of the handlers."""
+    since = int((now - ANNOUNCEMENT_LIFETIME).timestamp())
+    names = {_build_row_name(name) for name in handler_names}
+    return PipelineLock.objects.using(alias).filter(name__in=names, value__gte=since).count() == len(names)
+
+
+def _build_row_name(handler_name: str) -> str:
+    return HANDLER_PREFIX + sha256(handler_name.encode()).hexdigest()
+
+
+def _store_time(alias: str, names: Collection[str], now: datetime) -> None:
+    # The order keeps two workers from deadlocking.
+    rows = [PipelineLock(name=name, value=int(now.timestamp())) for name in sorted(names)]
     PipelineLock.objects.using(alias).bulk_create(
-        [progress], update_conflicts=True, unique_fields=["name"], update_fields=["value"]
+        rows, update_conflicts=True, unique_fields=["name"], update_fields=["value"]
     )

@@ -2,7 +2,10 @@
 
 import json
 import logging
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
+from datetime import datetime
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -10,15 +13,17 @@ from django.db import transaction
 from django.utils.functional import SimpleLazyObject
 
 from ..conf import current
-from ..core.inbound_marks import PROVIDER_CLASS_ERROR, QUERY_KEY, add_handler_mark
+from ..core.providers import PROVIDER_CLASS_ERROR
 from ..core.text.untrusted import escape_unprintable
 from ..db.dialect import get_column_types
 from ..db.transactions import open_cursor
 from ..models import InboundEvent
+from ..models.inbound import QUERY_KEY
 from ..pipeline import publisher
 from .deduplication import assign_ids, has_collision
-from .handlers import has_handler
+from .handlers import match_handlers
 from .providers import InboundRequest, Provider, ProviderEvent
+from .stored_requests import compute_request_id, encrypt_request
 
 logger = logging.getLogger("webhooks_app.inbound")
 
@@ -26,7 +31,8 @@ MAX_TYPE_LENGTH: Final = 128
 MAX_HEADER_LENGTH: Final = 4_096
 _COLUMN_TYPES: Final = get_column_types(
     InboundEvent,
-    "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint",
+    "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint, "
+    "handlers",
 )
 # `repeats` is the number of duplicates that were received for an event.
 _COUNT_DUPLICATE_SQL: Final = """
@@ -61,25 +67,52 @@ def store_request(
 ) -> None:
     """Store the new events of a request, count the duplicates and wake the workers."""
     events = parse_events(provider, request)
+    headers = select_headers(provider, request)
+    if is_unparsed(events):
+        event = replace(events[0], id=compute_request_id(request))
+        encrypted = encrypt_request(event.id, request)
+        store_events(provider_name, tenant, [event], headers, unparsed_request=encrypted)
+    else:
+        store_events(provider_name, tenant, events, headers)
+
+
+def is_unparsed(events: Sequence[ProviderEvent]) -> bool:
+    """Return whether the result of `parse_events()` is a request that a project's class cannot read."""
+    return any(event.problem == PROVIDER_CLASS_ERROR for event in events)
+
+
+def store_events(
+    provider_name: str,
+    tenant: str | None,
+    events: Sequence[ProviderEvent],
+    headers: Mapping[str, str],
+    **columns: str | datetime,
+) -> None:
+    """Store the events that are new, with the values of any further columns, and count the duplicates."""
     if not events:
         return
+    column_types = _COLUMN_TYPES | get_column_types(InboundEvent, ", ".join(columns))
     alias, account = current().DATABASE, (provider_name, tenant or "")
     # Most requests never use this queryset, and building it would take a fifth of their time.
     rows: Any = SimpleLazyObject(
         lambda: InboundEvent.objects.filter(provider=provider_name, tenant_id=tenant or "")
     )
-    headers = select_headers(provider, request)
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
         assigned = assign_ids(rows, events)
         # Insert the rows in ID order, so that two requests that contain the same events cannot deadlock.
         values = [
-            (*account, storage_id, *_build_columns(provider_name, assigned[storage_id], headers))
+            (
+                *account,
+                storage_id,
+                *_build_columns(provider_name, assigned[storage_id], headers),
+                *columns.values(),
+            )
             for storage_id in sorted(assigned)
         ]
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
             with open_cursor(alias) as tx:
-                tx.insert("webhooks_app_inboundevent", _COLUMN_TYPES, values, suffix=_COUNT_DUPLICATE_SQL)
+                tx.insert("webhooks_app_inboundevent", column_types, values, suffix=_COUNT_DUPLICATE_SQL)
             if not has_collision(rows, assigned):
                 break
             # A concurrent request with this event ID has committed, so the next iteration sees its row.
@@ -100,12 +133,20 @@ def select_headers(provider: Provider, request: InboundRequest) -> dict[str, str
     return headers
 
 
-def _build_columns(provider_name: str, event: ProviderEvent, headers: dict[str, str]) -> tuple[object, ...]:
+def _build_columns(
+    provider_name: str, event: ProviderEvent, headers: Mapping[str, str]
+) -> tuple[object, ...]:
+    """Return the values that follow `event_id` in _COLUMN_TYPES."""
     event_type = escape_unprintable(str(event.type))[:MAX_TYPE_LENGTH]
-    # A request that the project's class could not read may contain events that have a handler.
-    is_unread = event.problem == PROVIDER_CLASS_ERROR
-    if is_unread or has_handler(provider_name, event_type):
-        headers = add_handler_mark(headers)
-    state = InboundEvent.State.PENDING
-    # The values follow the order of _COLUMN_TYPES. The two zeros are `attempts` and `repeats`.
-    return event_type, event.body, json.dumps(headers), state, 0, 0, event.problem, event.fingerprint or None
+    handler_names = list(match_handlers(provider_name, event_type, headers))
+    return (
+        event_type,
+        event.body,
+        json.dumps(headers),
+        InboundEvent.State.PENDING,
+        0,  # attempts
+        0,  # repeats
+        event.problem,
+        event.fingerprint or None,
+        json.dumps(handler_names) if handler_names else None,
+    )

@@ -5,7 +5,7 @@ from .aws import AwsExternalId
 from .delivery import Attempt, Delivery, Evidence, Receipt
 from .endpoint import Downtime, Endpoint, EndpointSecret, EndpointState
 from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
-from .inbound import InboundEvent
+from .inbound import HandlerRun, InboundEvent
 from .incident import DeferredEmail, Incident
 from .operations import Alert, DeferredPoll, Job, ListenerCall, PipelineLock, RateBucket
 from .statistic import Statistic, Total
@@ -26,6 +26,7 @@ __all__ = [
     "EndpointState",
     "Event",
     "Evidence",
+    "HandlerRun",
     "IdempotencyRecord",
     "InboundEvent",
     "Incident",

@@ -1,4 +1,4 @@
-"""The model for events received from providers such as Stripe (`webhooks_app.inbound`)."""
+"""The models for events received from providers such as Stripe (`webhooks_app.inbound`)."""
 
 from django.db import models
 from django.db.models import Q
@@ -7,6 +7,12 @@ from django.db.models.functions import Now
 # The errors of an event whose attempt ended without a result, and of one whose handler the worker lacked.
 WORKER_LOST = "worker_lost"
 HANDLER_MISSING = "handler_missing"
+# The error of an event whose handler has committed, but whose `on_commit()` callbacks have not all returned.
+ON_COMMIT_FAILED = "on_commit_failed"
+# The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
+QUERY_KEY = ":query"
+# A key that some stored events have. If its value is "batch", the body is an array around the event.
+BODY_FORM_KEY = ":legacy"
 
 
 class InboundEvent(models.Model):
@@ -33,6 +39,11 @@ class InboundEvent(models.Model):
     type = models.CharField(max_length=128)
     body = models.BinaryField(null=True, help_text="The raw request body. Null after an erasure.")
     headers = models.JSONField(default=dict)
+    # The names of the handlers that must finish. Null if no process has had one. See `core.handler_plans`.
+    handlers = models.JSONField(null=True)
+    # If the row is a request that still has to be parsed, its encrypted headers and URLs. They are empty if
+    # they could not be kept.
+    unparsed_request = models.TextField(null=True)
     state = models.CharField(max_length=16, choices=State, default=State.PENDING)
     attempts = models.PositiveIntegerField(default=0)
     repeats = models.PositiveIntegerField(default=0, help_text="The number of duplicates received.")
@@ -56,7 +67,36 @@ class InboundEvent(models.Model):
             models.Index(
                 fields=["tenant_id", "id"], name="webhooks_inbound_tenant", condition=~Q(tenant_id="")
             ),
+            # Used to rotate the master key. The index is normally empty.
+            models.Index(
+                fields=["id"], name="webhooks_inbound_unparsed", condition=Q(unparsed_request__isnull=False)
+            ),
         ]
 
     def __str__(self) -> str:
         return f"{self.provider} {self.event_id}"
+
+
+class HandlerRun(models.Model):
+    """The record that a handler has finished an inbound event. It commits with the handler's writes.
+
+    The rows are in the database that `db.routers.get_handler_database()` returns, which need not contain the
+    events. An event is identified by its time of arrival too, because a restored database reuses keys.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    event_received_at = models.DateTimeField()
+    event_key = models.BigIntegerField()
+    handler = models.CharField(max_length=256)
+    has_unfinished_callbacks = models.BooleanField(default=False)
+
+    class Meta:
+        default_permissions = ()
+        constraints = [
+            models.UniqueConstraint(
+                fields=["event_received_at", "event_key", "handler"], name="webhooks_handler_once"
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.handler} for inbound event {self.event_key}"

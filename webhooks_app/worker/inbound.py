@@ -1,13 +1,12 @@
 """Run inbound webhook handlers in threads, so that a slow one does not block other work."""
 
 import logging
+import math
 import threading
 import time
 
-from django.db import connections
-
 from ..conf import current
-from ..db.deadlines import supervise_connections
+from ..db.kept_connections import KeptConnections
 from ..inbound.processing import (
     CLAIM_DURATION,
     claim_events,
@@ -28,10 +27,15 @@ MAX_HANDLER_THREADS = 4
 POLL_SECONDS = 5.0
 # After this time, a handler is considered hung. Its thread cannot be killed.
 HANDLER_TIMEOUT_SECONDS = 3_600.0
+# A connection that no handler has needed for this long is closed, whatever CONN_MAX_AGE allows.
+MAX_IDLE_CONNECTION_SECONDS = 60.0
 
 
 class InboundThreads(BackgroundThread):
     """Claims inbound events, renews the claims, and runs each event's handlers in a separate thread.
+
+    A new thread inherits no language, context variables or thread-local state from an earlier event. Only
+    the database connections are passed on.
 
     After `stop()`, no more events are claimed. Running handlers continue until the process exits.
     """
@@ -41,7 +45,13 @@ class InboundThreads(BackgroundThread):
     def __init__(self, *, interval: float = POLL_SECONDS) -> None:
         # The event and start time of each handler thread.
         self._running: dict[threading.Thread, tuple[InboundEvent, float]] = {}
+        self._connections = KeptConnections()
+        self._extended_at = -math.inf
         super().__init__(interval=min(interval, CLAIM_DURATION.total_seconds() / 4))
+
+    def _run(self) -> None:
+        super()._run()
+        self._connections.close_idle(0)
 
     def _is_busy(self) -> bool:
         return bool(self._running)
@@ -49,8 +59,11 @@ class InboundThreads(BackgroundThread):
     def _poll(self) -> None:
         alias = current().DATABASE
         self._abandon_hung_handlers()
-        if running := [event for event, _ in tuple(self._running.values())]:
+        self._connections.close_idle(MAX_IDLE_CONNECTION_SECONDS)
+        running = [event for event, _ in tuple(self._running.values())]
+        if running and time.monotonic() - self._extended_at >= self._interval:
             extend_claims(alias, running)
+            self._extended_at = time.monotonic()
         free_threads = 0 if self._stopping.is_set() else MAX_HANDLER_THREADS - len(self._running)
         if not free_threads:
             return
@@ -85,12 +98,11 @@ class InboundThreads(BackgroundThread):
 
     def _run_handlers(self, event: InboundEvent) -> None:
         try:
-            supervise_connections()
-            process_event(current().DATABASE, event)
+            with self._connections.use():
+                process_event(current().DATABASE, event)
         except BaseException:  # The claim will expire, and the event will be retried.
             logger.exception("Could not record the result of inbound event %s.", event.pk)
         finally:
-            connections.close_all()
             self._running.pop(threading.current_thread(), None)
             self._wakeup.set()
 

@@ -4,12 +4,13 @@ import logging
 import signal
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from .. import conf
 from ..pipeline.lease.claim import LEASE_MARGIN
 from .background import BackgroundThread
+from .inbound import InboundThreads
 from .loop import Worker
 from .pool import PoolState
 from .services import Service, list_started_threads
@@ -18,6 +19,9 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # Short request timeouts must not reduce the time that callbacks and handlers get.
 MIN_DRAIN_SECONDS = 65.0
+# A pool process that Celery replaces waits this long for its inbound handlers. It occupies its place in the
+# pool meanwhile, so it must not wait for a hung one.
+MAX_REPLACEMENT_SECONDS = 600.0
 
 
 def get_drain_seconds() -> float:
@@ -51,8 +55,13 @@ def ignore_sigterm(pool: PoolState) -> Iterator[None]:
         signal.signal(signal.SIGTERM, previous_handler)
 
 
-def drain(services: Sequence[Service]) -> bool:
-    """Stop the threads, wait for the work that they have started, and return whether all of it finished."""
+def drain(services: Sequence[Service], *, is_replaced: Callable[[], bool] = lambda: False) -> bool:
+    """Stop the threads, wait for the work that they have started, and return whether all of it finished.
+
+    Args:
+        is_replaced: Returns whether only this process exits, while its worker keeps running. No supervisor is
+            then waiting, and each retry of an interrupted handler would meet another replacement.
+    """
     threads = list_started_threads(services)
     if not threads:
         return True
@@ -60,6 +69,7 @@ def drain(services: Sequence[Service]) -> bool:
     background = [thread for thread in threads if isinstance(thread, BackgroundThread)]
     seconds = get_drain_seconds()
     deadline = time.monotonic() + seconds
+    replacement_deadline = time.monotonic() + MAX_REPLACEMENT_SECONDS
     for thread in background:
         thread.stop()
     finished = worker is None or worker.drain(seconds)
@@ -69,6 +79,9 @@ def drain(services: Sequence[Service]) -> bool:
             seconds,
         )
     for thread in background:
+        if isinstance(thread, InboundThreads):
+            while is_replaced() and time.monotonic() < replacement_deadline and not thread.join(1.0):
+                deadline = max(deadline, min(time.monotonic() + seconds, replacement_deadline))
         if not thread.join(max(0.0, deadline - time.monotonic())):
             logger.error(
                 "The %s thread did not finish in time. Another worker will resume its work.", thread.name

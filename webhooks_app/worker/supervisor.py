@@ -56,13 +56,15 @@ class Supervisor:
         """Whether this process is shutting down, so that no thread may start."""
         return self._is_draining or self._pool.is_stopping
 
-    def drain(self) -> bool:
+    def drain(self, *, is_pool_process: bool = False) -> bool:
         """Stop the services, wait for the work that they have started, and return whether it finished."""
         with self._start_lock:
             self._is_draining = True
             self._pool.resign()
         try:
-            return shutdown.drain(self._services)
+            return shutdown.drain(
+                self._services, is_replaced=lambda: is_pool_process and not self._pool.is_stopping
+            )
         finally:
             self._closed.set()
             self._thread.join()

@@ -58,7 +58,8 @@ class FrozenClock:
             missing = {
                 field.column: "timestamptz"
                 for field in fields
-                if field.model._meta.db_table == table and field.column not in types
+                if field.model._meta.db_table == table
+                and not types.keys() & {field.column, f'"{field.column}"'}
             }
             if missing:
                 rows = [(*row, *[self.now()] * len(missing)) for row in rows]

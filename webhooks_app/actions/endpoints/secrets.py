@@ -22,7 +22,7 @@ from ...destinations import encryption
 from ...destinations.extensions import group_by_key_type
 from ...destinations.kinds import HTTPS
 from ...exceptions import Conflict
-from ...models import Endpoint, EndpointSecret, TopicSubscription
+from ...models import Endpoint, EndpointSecret, InboundEvent, TopicSubscription
 from ..access import audit
 from ..access.actor import WEBHOOKS_SECRETS, Actor, operator, require
 from ..access.audit import locked_endpoint
@@ -221,6 +221,10 @@ def _find_outdated(alias: str, key_id: str) -> Iterator[Callable[[], bool]]:
     for pk, credentials in list(subscriptions.values_list("pk", "authentication")):
         if any(_is_outdated(each, current_prefix) for each in _get_encrypted_parts(credentials)):
             yield partial(_reencrypt_topic, alias, pk)
+    requests = InboundEvent.objects.using(alias).filter(unparsed_request__isnull=False)
+    for pk, event_id, encrypted in list(requests.values_list("pk", "event_id", "unparsed_request")):
+        if encrypted and not encrypted.startswith(current_prefix):
+            yield partial(_reencrypt_request, alias, pk, event_id, encrypted)
 
 
 def _get_encrypted_parts(credentials: Mapping[str, Any] | None) -> list[dict[str, Any]]:
@@ -290,6 +294,12 @@ def _encrypt_url(alias: str, pk: int) -> bool:
     is_encrypted = bool(rows.filter(url=url).update(**columns, revision=F("revision") + 1))
     chat.mask_attempt_urls(endpoint, url)
     return is_encrypted
+
+
+def _reencrypt_request(alias: str, pk: int, event_id: str, encrypted: str) -> bool:
+    value = encryption.decrypt_inbound_request(event_id, encrypted)
+    unchanged = InboundEvent.objects.using(alias).filter(pk=pk, unparsed_request=encrypted)
+    return bool(unchanged.update(unparsed_request=encryption.encrypt_inbound_request(event_id, value)))
 
 
 def _reencrypt_topic(alias: str, pk: int) -> bool:

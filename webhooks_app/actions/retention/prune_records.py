@@ -3,10 +3,11 @@
 from datetime import timedelta
 
 from django.db import transaction
-from django.db.models import Model, QuerySet
+from django.db.models import Min, Model, QuerySet
 
 from ... import conf
-from ...db.outbox import prune_entries
+from ...db.outbox import prune_entries, skip_if_unavailable
+from ...db.routers import get_handler_database
 from ...db.transactions import atomic_with_client_timeouts
 from ...models import (
     ApiKey,
@@ -14,6 +15,7 @@ from ...models import (
     Downtime,
     EndpointSecret,
     Evidence,
+    HandlerRun,
     IdempotencyRecord,
     InboundEvent,
     Job,
@@ -117,6 +119,16 @@ def prune_inbound(run: PruneRun) -> Batches:
     yield from _delete_in_batches(run, "inbound", old, order_by="received_at")
 
 
+def prune_handler_runs(run: PruneRun) -> Batches:
+    """Delete the records of the handlers whose events are older than any event that is still stored."""
+    oldest = InboundEvent.objects.using(run.alias).aggregate(first=Min("received_at"))["first"]
+    cutoff = min(oldest or run.now, run.now - MIN_DEDUPLICATION_PERIOD)
+    alias = get_handler_database()
+    old = HandlerRun.objects.using(alias).filter(event_received_at__lt=cutoff)
+    with skip_if_unavailable(alias):
+        yield from _delete_in_batches(run, "received", old, order_by="event_received_at")
+
+
 def prune_rejected_records(run: PruneRun) -> Batches:
     """Delete the topic records that topic subscriptions rejected before the retention cutoff."""
     rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
@@ -167,7 +179,7 @@ def _delete_in_batches(
     # deletion signals may take long to archive them.
     is_shared = rows.model is RateBucket
     while True:
-        with atomic_with_client_timeouts(run.alias) if is_shared else transaction.atomic(using=run.alias):
+        with atomic_with_client_timeouts(rows.db) if is_shared else transaction.atomic(using=rows.db):
             chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
             keys = list(chunk.values_list("pk", flat=True)[: run.batch])
             run.counts[counter_name] += rows.filter(pk__in=keys).delete()[0]

@@ -11,8 +11,13 @@ from urllib.parse import parse_qsl, urlsplit
 
 from django.utils.module_loading import import_string
 
-from ...core.inbound_marks import PROVIDER_CLASS_ERROR
-from ...core.providers import InboundProvider, ParsedEvent, ProviderRequest, RequestRejected
+from ...core.providers import (
+    PROVIDER_CLASS_ERROR,
+    InboundProvider,
+    ParsedEvent,
+    ProviderRequest,
+    RequestRejected,
+)
 from ...runtime.logs import LogLimiter
 from .base import Handshake, InboundRequest, Provider, ProviderEvent, compute_digest_id, make_event
 

@@ -4,20 +4,24 @@ These checks only warn. A failure would also fail the deployment that fixes the 
 """
 
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Final
 
 from django.db.models import Count, Min, Q, QuerySet
 
 from ...conf import current
-from ...core.inbound_marks import PROVIDER_CLASS_ERROR
+from ...core.providers import PROVIDER_CLASS_ERROR
 from ...core.text.untrusted import escape_unprintable
+from ...db.transactions import db_now
 from ...models import InboundEvent
-from ...models.inbound import HANDLER_MISSING, WORKER_LOST
+from ...models.inbound import HANDLER_MISSING, ON_COMMIT_FAILED, WORKER_LOST
 from .finding import Finding, Level
 
 SUBJECT: Final = "inbound handlers"
 # An event keeps failing once this many attempts have failed, which takes about 13 minutes.
 MIN_FAILED_ATTEMPTS: Final = 4
+# An event whose handler is missing uses no attempts, so it counts once it has this age.
+MIN_WAIT_FOR_HANDLER: Final = timedelta(minutes=13)
 MAX_LISTED_ERRORS: Final = 3
 RETRY_ADVICE: Final = (
     "Then run 'manage.py webhooks_retry_inbound', or retry the events under \"Inbound events\" in the admin."
@@ -31,7 +35,12 @@ _FIXES: Final = {
     ),
     PROVIDER_CLASS_ERROR: (
         "The events() method of your provider class failed, and the web processes' log says where. Fix it, "
-        "have the provider resend these requests, and erase the stored ones in the admin."
+        "and the stored requests are parsed again."
+    ),
+    ON_COMMIT_FAILED: (
+        "A handler's writes are committed, but one of its on_commit() callbacks failed or was interrupted. "
+        "The log of webhooks_app.inbound names the handler. Do the callback's work yourself and erase the "
+        'event in the admin, or choose "Repeat all handlers" if their writes may happen twice.'
     ),
     WORKER_LOST: "A handler hangs or ends its worker. Check its timeouts and the worker's memory limit.",
 }
@@ -41,6 +50,7 @@ def filter_failing_events(alias: str) -> QuerySet[InboundEvent]:
     """Return the pending events that keep failing."""
     # `attempts` includes an attempt that is running.
     has_kept_failing = Q(attempts__gt=MIN_FAILED_ATTEMPTS) | Q(attempts=MIN_FAILED_ATTEMPTS, claim=None)
+    has_kept_failing |= Q(error=HANDLER_MISSING, received_at__lte=db_now(alias) - MIN_WAIT_FOR_HANDLER)
     pending = InboundEvent.objects.using(alias).filter(state=InboundEvent.State.PENDING)
     return pending.filter(has_kept_failing).exclude(error="")
 
@@ -70,7 +80,7 @@ def check_handlers() -> Iterator[Finding]:
     if other_count := sum(group["count"] for group in groups[MAX_LISTED_ERRORS:]):
         details.append(f"{other_count:,} with other errors")
     fixes = dict.fromkeys(_FIXES.get(group["error"], _HANDLER_FIX) for group in listed)
-    if any(group["error"] != PROVIDER_CLASS_ERROR for group in groups):  # A retry does not call the class.
+    if any(group["error"] != ON_COMMIT_FAILED for group in groups):  # A retry does not call a callback.
         fixes[RETRY_ADVICE] = None
     yield Finding(
         Level.WARNING,

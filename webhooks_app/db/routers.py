@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any
 
+from django.apps import apps
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.models import Model
@@ -94,9 +95,8 @@ def get_handler_database() -> str:
 
     A record must commit with the handler's writes, so it goes to the default database if that has the table.
     """
-    has_table = DEFAULT_DB_ALIAS in _get_app_aliases() and (
-        connections[DEFAULT_DB_ALIAS].vendor in SUPPORTED_VENDORS
-    )
+    model = apps.get_model(APP_LABEL, "HandlerRun")
+    has_table = DEFAULT_DB_ALIAS in _get_app_aliases() and router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
     return DEFAULT_DB_ALIAS if has_table else conf.current().DATABASE
 
 

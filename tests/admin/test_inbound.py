@@ -1,5 +1,6 @@
 """Searching, reprocessing and erasing inbound events in the admin."""
 
+import re
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4
@@ -60,6 +61,8 @@ def test_events_that_need_attention_are_found_below_newer_ones(boss, settings, m
         ({"state": "failed", "q": "invoice.paid"}, []),
         ({"q": "v2.core.account.updated"}, [failed]),
         ({"q": "push"}, [running]),
+        ({"q": "invoice.*"}, [failing]),
+        ({"q": "type:v2*"}, [failed]),
         ({"q": "type:push"}, [running]),
         ({"q": "type:"}, [untyped]),
         ({"q": str(failed.pk)}, [failed]),
@@ -99,7 +102,7 @@ def test_event_that_a_worker_holds_is_left_alone(boss):
     make_failing(next_at=timezone.now() - timedelta(seconds=1))
     (claimed,) = claim_events("default", 4)
     before = InboundEvent.objects.values().get()
-    assert "is due or being processed" in act(boss, "process_selected", claimed)
+    assert "1 event is already due or being processed" in act(boss, "process_selected", claimed)
     assert InboundEvent.objects.values().get() == before
     assert not AuditEntry.objects.exists()
 
@@ -109,14 +112,54 @@ def test_menu_entry_requires_a_configured_provider(boss: Client) -> None:
 
 
 def test_selected_events_are_processed_again(boss: Client) -> None:
-    done, failed, waiting = rows.inbound(**DONE), rows.inbound(**{**DONE, "state": "failed"}), rows.inbound()
+    done, failed = (rows.inbound(**{**DONE, "state": state}) for state in ("ignored", "failed"))
+    waiting = rows.inbound()
     html = act(boss, "process_selected", done, failed, waiting)
     assert "Action completed for 2 items." in html
-    assert "is still pending" in html
+    assert "1 event is already due" in html
+    assert 'class="error"' not in act(boss, "process_selected", done, failed)  # A double click.
     done.refresh_from_db()
     assert (done.state, done.attempts) == (State.PENDING, 0)
     assert done.next_at is not None
     assert list(AuditEntry.objects.values_list("action", flat=True)) == ["inbound_event.processed_again"] * 2
+
+
+def confirm(client, html, *, repeat):
+    """Submit the confirmation page with one of its buttons."""
+    form = html[html.index('name="once"') - 30 :]
+    fields = dict(re.findall(r'name="(\w+)" value="([^"]*)"', form))
+    if not repeat:
+        del fields["counted"]
+    return client.post(list_url("inboundevent"), fields, follow=True).text
+
+
+def list_pending():
+    return list(InboundEvent.objects.filter(state=State.PENDING).order_by("pk"))
+
+
+@pytest.mark.parametrize("repeat", [False, True])
+def test_processed_event_is_repeated_only_after_a_confirmation_that_counts_it(boss, repeat):
+    first, second, _ = (rows.inbound(**DONE) for _ in range(3))
+    failed, late = (rows.inbound(**{**DONE, "state": "failed"}) for _ in range(2))
+    html = act(boss, "process_selected", first, second, failed, late)
+    assert "2 selected events have already been processed." in html
+    assert list_pending() == []
+    InboundEvent.objects.filter(pk=late.pk).update(state=State.PROCESSED)
+    assert "not repeated" in confirm(boss, html, repeat=repeat)
+    assert list_pending() == ([first, second, failed] if repeat else [failed])
+    InboundEvent.objects.update(state=State.PROCESSED)
+    assert "already been submitted" in confirm(boss, html, repeat=repeat)
+    assert list_pending() == []
+
+
+def test_button_on_an_events_page_asks_too(boss):
+    event = rows.inbound(**DONE)
+    url = f"{list_url('inboundevent')}{event.pk}/change/"
+    assert "Process again" in boss.get(url).text
+    sent = {"action": "process_selected", "_selected_action": event.pk, "next": url}
+    html = boss.post(list_url("inboundevent"), sent).text
+    assert "Process 1 event" in html
+    assert f'href="{url}">Back' in html
 
 
 def test_body_is_erased_permanently(boss: Client) -> None:
@@ -138,7 +181,8 @@ def test_permissions(staff: Any) -> None:
     act(reader, "process_selected", event)
     event.refresh_from_db()
     assert event.state == State.PROCESSED
-    act(staff("view_inboundevent", "change_inboundevent"), "process_selected", event)
+    operator = staff("view_inboundevent", "change_inboundevent")
+    confirm(operator, act(operator, "process_selected", event), repeat=True)
     event.refresh_from_db()
     assert event.state == State.PENDING
     assert (

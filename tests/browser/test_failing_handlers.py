@@ -27,8 +27,7 @@ def test_operator_repairs_a_failing_handler(scene, inspector, operator, settings
     operator.logs_in()
     operator.reads("Some webhooks from providers have not been handled", f"such as event {event.pk}")
     inspector.check("overview-failing-handler")
-    operator.opens("Inbound events")
-    operator.opens("Failing")
+    inspector.page.get_by_role("link", name="failing", exact=True).click()
     inspector.page.wait_for_url("**state=failing*")
     orders["evt_1"] = []
     inspector.page.locator("input.action-select").check()

@@ -23,6 +23,7 @@ ACCEPTED: dict[str, list[str]] = {
         "webhooks_app.sources.* was removed",
         "webhooks_app.agents.mcp.Refusal lost: attribute told",
         "webhooks_app.exceptions.* lost: attribute told",
+        "webhooks_app.inbound.InboundWebhook.__init__ lost: id=''",
         "webhooks_app.testing.CapturedEvents.note was removed",
         "webhooks_app.connect_model lost: include_children=None",
         "webhooks_app.connect_model lost: include_many_to_many=None",

@@ -338,11 +338,14 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
     def response_action(
         self, request: HttpRequest, queryset: QuerySet[Any], *args: Any, **kwargs: Any
     ) -> HttpResponse | None:
-        """Run an admin action, then redirect to the `next` parameter if it is a URL on this host."""
+        """Run an admin action, then redirect to the `next` parameter if it is a URL on this host.
+
+        A page that the action returns, such as a confirmation, is shown instead.
+        """
         # Django 6.1 adds the argument `action_location`.
         response: HttpResponse | None = super().response_action(request, queryset, *args, **kwargs)
         next_url, allowed_hosts = request.POST.get("next", ""), {request.get_host()}
-        if response is None or not url_has_allowed_host_and_scheme(
+        if not isinstance(response, HttpResponseRedirect) or not url_has_allowed_host_and_scheme(
             next_url, allowed_hosts, request.is_secure()
         ):
             return response

@@ -2,18 +2,17 @@
 
 import re
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, ClassVar
 
 from django.contrib import admin
 from django.db.models import Q, QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 
 from .. import conf
-from ..actions.access.actor import APP_LABEL, CHANGE_INBOUND, Actor
+from ..actions.access.actor import APP_LABEL, CHANGE_INBOUND
 from ..core.text.search import has_digit
 from ..core.text.trimming import trim
-from ..inbound.actions import erase_body, process_again
+from ..inbound.actions import erase_body
 from ..inbound.handlers import get_handled_providers
 from ..models import InboundEvent
 from ..pages import texts
@@ -22,8 +21,8 @@ from .base import MAX_SCANNED_ROWS, ReadOnlyAdmin, RecentFilter, get_selected_ro
 from .columns import text_column, time_column
 from .customer_names import find_customers
 from .event_search import filter_by_scope
+from .inbound_retries import MAX_SELECTED, retry_selection
 
-MAX_SELECTED = 1_000
 State = InboundEvent.State
 # An event's primary key, as the log gives it.
 _NUMBER = re.compile(r"(?:(?:inbound )?event )?#?([0-9]{1,18})\.?", re.IGNORECASE)
@@ -80,32 +79,31 @@ def _looks_like_type(term: str) -> bool:
     return " " not in term and ("." in term or not has_digit(term))
 
 
-def _process_unfinished(actor: Actor, event: InboundEvent) -> str | None:
-    process_again(actor, event)
-    if event.state == State.PROCESSED:
-        return 'handlers that have finished it are skipped. To call them too, choose "Repeat all handlers".'
-    return None
+def _match_type(name: str) -> Q:
+    return Q(type__startswith=name[:-1]) if name.endswith("*") else Q(type=name)
 
 
 class InboundEventAdmin(ReadOnlyAdmin):
     """Shows inbound events and their processing state."""
 
+    change_form_template = "admin/webhooks_app/inbound_change_form.html"
     list_display = (
         "event_id_display",
+        "number",
         "type",
-        "provider",
         "state",
-        "error",
         "attempts",
+        "error",
+        "provider",
         "next_attempt",
         "customer",
         "received",
         "duplicates",
-        "number",
     )
     list_filter = (StateFilter, ProviderFilter)
     search_help_text = (
-        "Search by the provider's event ID, the number in the log, type, customer name or tenant:ID."
+        "Search by the provider's event ID, the number in the log, customer name, tenant:ID, "
+        "or a type such as invoice.paid or invoice.*."
     )
     actions = ("process_selected", "repeat_selected", "erase_selected")
     fields = (
@@ -151,14 +149,14 @@ class InboundEventAdmin(ReadOnlyAdmin):
             return matches.exclude(tenant_id="")
         scope, colon, name = map(trim, term.partition(":"))
         if colon and scope.lower() == "type":
-            return queryset.filter(type=name)
+            return queryset.filter(_match_type(name))
         tenant_ids = find_customers(term)
         condition = Q(event_id=term) | Q(tenant_id__in=tenant_ids)
         if number := _NUMBER.fullmatch(term):
             return queryset.filter(condition | Q(pk=int(number[1])))
         matches = queryset.filter(condition)
         if _looks_like_type(term) and not tenant_ids and not matches.exists():
-            return queryset.filter(type=term)
+            return queryset.filter(_match_type(term))
         return matches
 
     @admin.display(description="number")
@@ -177,15 +175,14 @@ class InboundEventAdmin(ReadOnlyAdmin):
         return display.render_exact_body(event.body)
 
     @admin.action(description="Process again", permissions=["manage"])
-    def process_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+    def process_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
         """Make the selected finished and waiting events due now."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), _process_unfinished)
+        return retry_selection(self, request, queryset, repeat=False)
 
     @admin.action(description="Repeat all handlers", permissions=["manage"])
-    def repeat_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+    def repeat_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
         """Call the handlers of the selected events again, including those that have finished."""
-        repeat = partial(process_again, repeat=True)
-        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), repeat)
+        return retry_selection(self, request, queryset, repeat=True)
 
     @admin.action(description="Erase the body", permissions=["manage"])
     def erase_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:

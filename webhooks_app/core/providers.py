@@ -19,6 +19,8 @@ def check_signature_age(signed_at: float, now: float, max_age_seconds: int) -> N
     """Raise RequestRejected unless a Unix time is within `max_age_seconds` of `now`."""
     if signed_at < now - max_age_seconds:
         raise RequestRejected(f"the timestamp is more than {max_age_seconds:,} seconds old")
+    if abs(signed_at - now * 1_000) < now * 100:
+        raise RequestRejected("the timestamp seems to be in milliseconds instead of seconds")
     if signed_at > now + max_age_seconds:
         raise RequestRejected(f"the timestamp is more than {max_age_seconds:,} seconds in the future")
 
@@ -51,7 +53,7 @@ class ProviderRequest:
     def check_timestamp(
         self, timestamp: str | int, *, max_age_seconds: int = MAX_SIGNATURE_AGE_SECONDS
     ) -> None:
-        """Reject the request unless a Unix timestamp is close to the current time."""
+        """Reject the request unless a Unix timestamp, in seconds, is close to the current time."""
         check_signature_age(int(timestamp), self.now, max_age_seconds)
 
 

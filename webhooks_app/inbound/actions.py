@@ -60,11 +60,14 @@ class Group:
     last_pk: int
 
 
-def process_again(actor: Actor, event: InboundEvent, *, repeat: bool = False) -> None:
+def process_again(
+    actor: Actor, event: InboundEvent, *, repeat: bool = False, include_processed: bool = True
+) -> None:
     """Schedule a finished or waiting event to be processed immediately.
 
     Args:
         repeat: Also call the handlers that have finished the event, so that their writes happen again.
+        include_processed: If false, an event that has been processed, however recently, is a conflict.
 
     Raises:
         Conflict: The event is already due, a worker holds it, or its body has been erased.
@@ -74,7 +77,7 @@ def process_again(actor: Actor, event: InboundEvent, *, repeat: bool = False) ->
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         row = InboundEvent.objects.using(alias).filter(pk=event.pk)
-        if not _make_due(alias, row):
+        if not _make_due(alias, row if include_processed else row.exclude(state=State.PROCESSED)):
             raise Conflict(
                 "the event is still pending and is due or being processed, or its body is erased",
                 fix="Only finished and waiting events that still have a body can be processed again.",

@@ -14,6 +14,7 @@ from django.db.models import QuerySet
 from ..core.text.untrusted import escape_unprintable
 from ..models import InboundEvent
 from .providers import ProviderEvent, compute_digest_id
+from .reused_ids import log_reused_id
 
 MAX_ID_LENGTH: Final = 256
 
@@ -36,7 +37,9 @@ def assign_ids(rows: QuerySet[InboundEvent], events: Sequence[ProviderEvent]) ->
             or (storage_id in stored and stored[storage_id] != event.fingerprint)
         ):
             storage_id = _get_full_id(event)
-        assigned.setdefault(storage_id, event)
+        first = assigned.setdefault(storage_id, event)
+        if (first.type, first.body) != (event.type, event.body):
+            log_reused_id(storage_id, str(first.type), str(event.type))
     return assigned
 
 

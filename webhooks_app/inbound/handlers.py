@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from inspect import iscoroutinefunction
 from typing import Any
+from uuid import uuid4
 
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils import timezone
@@ -39,7 +40,7 @@ class InboundWebhook:
 
     Attributes:
         type: The provider's name for the event type.
-        id: The event ID, which is the same for every retry.
+        id: The event ID, which is the same for every retry. In a test, it is unique by default.
         tenant: The tenant in the URL, if any.
         attempt: The number of the processing attempt, starting at 1.
     """
@@ -47,7 +48,7 @@ class InboundWebhook:
     provider: str
     type: str
     body: bytes = field(repr=False)
-    id: str = ""
+    id: str = field(default_factory=lambda: f"test_{uuid4().hex}")
     tenant: str | None = None
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     received_at: datetime = field(default_factory=timezone.now)

@@ -23,6 +23,7 @@ from ..pipeline import publisher
 from .deduplication import assign_ids, has_collision
 from .handlers import match_handlers
 from .providers import InboundRequest, Provider, ProviderEvent
+from .reused_ids import count_different_duplicates
 from .stored_requests import compute_request_id, encrypt_request
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -34,10 +35,12 @@ _COLUMN_TYPES: Final = get_column_types(
     "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint, "
     "handlers",
 )
-# `repeats` is the number of duplicates that were received for an event.
+# `repeats` is the number of duplicates that were received for an event. See also `reused_ids`.
 _COUNT_DUPLICATE_SQL: Final = """
     ON CONFLICT (event_id, provider, tenant_id) DO UPDATE
     SET repeats = webhooks_app_inboundevent.repeats + 1
+    WHERE webhooks_app_inboundevent.type = excluded.type
+        AND COALESCE(webhooks_app_inboundevent.body = excluded.body, TRUE)
 """
 
 
@@ -113,10 +116,15 @@ def store_events(
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
             with open_cursor(alias) as tx:
                 tx.insert("webhooks_app_inboundevent", column_types, values, suffix=_COUNT_DUPLICATE_SQL)
+                has_different_duplicates = tx.rowcount < len(values)
             if not has_collision(rows, assigned):
                 break
             # A concurrent request with this event ID has committed, so the next iteration sees its row.
             transaction.set_rollback(True, using=alias)
+    if has_different_duplicates:
+        count_different_duplicates(
+            rows, {event_id: (name, body) for _, _, event_id, name, body, *_ in values}
+        )
     publisher.wake_on_commit(alias, publisher.RUN_JOBS)
 
 

@@ -39,6 +39,7 @@ class _ErrorResponse(Exception):
 def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> HttpResponse:
     """Verify and store a provider's webhook. Most providers retry after any status other than 2xx."""
     from .accounts import build_account_name
+    from .last_requests import record_rejection
 
     if request.method not in ("GET", "POST"):
         return HttpResponseNotAllowed(["POST"])
@@ -62,6 +63,7 @@ def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> H
         return _respond(provider, backend, account, _build_request(request, backend, tenant))
     except _ErrorResponse as error:
         log_rejection(name, error.reason, detail=error.context)
+        record_rejection(provider, tenant, error.reason)
         return error.response
 
 
@@ -117,6 +119,7 @@ def _respond(
     provider_name: str, backend: "Provider", account: ProviderAccount, request: "InboundRequest"
 ) -> HttpResponse:
     from .accounts import verify_request
+    from .last_requests import record_acceptance
     from .providers import CertificateUnavailable
     from .store import build_response_body, store_request
 
@@ -134,6 +137,7 @@ def _respond(
     except CertificateUnavailable:
         detail = "the provider's certificate cannot be fetched now"
         raise _ErrorResponse(503, "certificate_unavailable", detail) from None
+    record_acceptance(provider_name, request.tenant)
     if handshake is not None:
         # The response repeats the sender's text, which a browser must not take for HTML.
         headers = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}

@@ -6,6 +6,7 @@ from .delivery import Attempt, Delivery, Evidence, Receipt
 from .endpoint import Downtime, Endpoint, EndpointSecret, EndpointState
 from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
 from .inbound import HandlerRun, InboundEvent
+from .inbound_account import InboundAccount
 from .incident import DeferredEmail, Incident
 from .operations import Alert, DeferredPoll, Job, ListenerCall, PipelineLock, RateBucket
 from .statistic import Statistic, Total
@@ -28,6 +29,7 @@ __all__ = [
     "Evidence",
     "HandlerRun",
     "IdempotencyRecord",
+    "InboundAccount",
     "InboundEvent",
     "Incident",
     "Job",

@@ -1,6 +1,7 @@
 """Prometheus metrics. Each scrape reads them from the database, so every process reports the same values.
 
-This module requires prometheus-client. No label identifies an endpoint, event or tenant.
+This module requires prometheus-client. No label identifies an endpoint or an event, or a tenant that the
+settings do not name.
 
 In metric names, `dead` means finished without success, `set_aside` means quarantined, and `tick` is the
 periodic sweep.
@@ -45,6 +46,7 @@ from .doctor.inbound_handlers import filter_failing_events
 from .doctor.notifications import get_notifications_age
 from .doctor.pruning import get_pruning_age
 from .holds import DISABLED, NOT_POLLED, PAUSED, build_suspended_filter
+from .inbound_accounts import list_accounts
 from .old_snapshots import find_oldest_snapshot
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
@@ -97,6 +99,7 @@ class DatabaseCollector(Collector):
             "Inbound events that keep failing, and are still being retried.",
             filter_failing_events(alias).count() if current().INBOUND_SECRETS else 0,
         )
+        yield from _collect_inbound_accounts(now)
         yield _collect_caps(
             pending=undelivered.is_pending_capped,
             missed=undelivered.is_missed_capped,
@@ -104,6 +107,20 @@ class DatabaseCollector(Collector):
             undispatched=any(sample.value >= MAX_COUNTED for sample in waiting.samples),
             set_aside=any(sample.value >= MAX_COUNTED for sample in quarantined.samples),
         )
+
+
+def _collect_inbound_accounts(now: datetime) -> Iterator[Metric]:
+    gauge = GaugeMetricFamily(
+        "webhook_inbound_request_age_seconds",
+        "Time since a provider account last accepted or rejected a request. Scanners cause rejections too.",
+        labels=["account", "result"],
+    )
+    for account in list_accounts():
+        for result, time in (("accepted", account.accepted_at), ("rejected", account.rejected_at)):
+            if time is not None:
+                gauge.add_metric([str(account), result], _get_age_seconds(time, now))
+    if gauge.samples:
+        yield gauge
 
 
 def _collect_caps(**is_capped: bool) -> Metric:

@@ -23,8 +23,15 @@ from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
 from ..pipeline.delays import cancellation
 from ..pipeline.emitting.emit import Draft, EventRef, append_to_outbox
+from .providers import build_provider_request
 
-__all__ = ["CapturedBroadcast", "CapturedEvent", "CapturedEvents", "captured_events"]
+__all__ = [
+    "CapturedBroadcast",
+    "CapturedEvent",
+    "CapturedEvents",
+    "build_provider_request",
+    "captured_events",
+]
 
 logger = logging.getLogger("webhooks_app.testing")
 logger.propagate = False  # Only a test that asks for this logger fails because of its warning.

@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 from django.db import transaction
-from django.db.models import Min, Model, QuerySet
+from django.db.models import Min, Model, Q, QuerySet
 
 from ... import conf
 from ...db.outbox import prune_entries, skip_if_unavailable
@@ -17,6 +17,7 @@ from ...models import (
     Evidence,
     HandlerRun,
     IdempotencyRecord,
+    InboundAccount,
     InboundEvent,
     Job,
     OutboxEntry,
@@ -113,9 +114,14 @@ def prune_received(run: PruneRun) -> Batches:
 
 
 def prune_inbound(run: PruneRun) -> Batches:
-    """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
+    """Delete inbound events that are not pending, once the provider is no longer expected to retry them.
+
+    The accounts that have had no request within the retention period are deleted too.
+    """
     rows = InboundEvent.objects.using(run.alias).exclude(state=InboundEvent.State.PENDING)
     old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD))
+    recent = Q(accepted_at__gt=run.cutoff(None)) | Q(rejected_at__gt=run.cutoff(None))
+    InboundAccount.objects.using(run.alias).exclude(recent).delete()
     yield from _delete_in_batches(run, "inbound", old, order_by="received_at")
 
 

@@ -195,10 +195,13 @@ def test_only_repeating_calls_a_handler_that_has_finished(boss):
     """A stale page or a second click must not repeat a handler's writes."""
     event = rows.inbound()
     first = handled(event.provider)
-    assert "Repeat all handlers&quot;." in act(boss, "process_selected", event)
+    assert "Action completed for 1 item." in confirm(boss, act(boss, "process_selected", event), repeat=True)
     added = handled(event.provider)
     assert (len(first), len(added)) == (1, 1)
-    assert "Action completed for 1 item." in act(boss, "repeat_selected", event)
+    html = act(boss, "repeat_selected", event)
+    assert "All handlers of 1 event will run again." in html
+    assert list_pending() == []
+    assert "Action completed for 1 item." in confirm(boss, html, repeat=True)
     process_due()
     assert (len(first), len(added)) == (2, 2)
     assert AuditEntry.objects.latest("pk").action == "inbound_event.repeated"

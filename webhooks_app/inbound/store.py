@@ -123,7 +123,7 @@ def store_events(
             transaction.set_rollback(True, using=alias)
     if has_different_duplicates:
         count_different_duplicates(
-            rows, {event_id: (name, body) for _, _, event_id, name, body, *_ in values}
+            rows, {str(event_id): (name, body) for _, _, event_id, name, body, *_ in values}
         )
     publisher.wake_on_commit(alias, publisher.RUN_JOBS)
 

@@ -8,6 +8,7 @@ from unittest import mock
 
 import requests
 from celery import Celery, signals
+from django.utils import timezone
 
 from bench.compat import load_internal
 
@@ -32,6 +33,32 @@ def simple(url: str, key: int) -> None:
     _session.post(url, order.note.encode(), headers={"Signature": signature}, timeout=15)
     order.status = "sent"
     order.save()
+
+
+@app.task(name="bench.insert_order", ignore_result=True)  # type: ignore[untyped-decorator]
+def insert_order(note: str) -> None:
+    """Insert one row."""
+    from bench.models import Order
+
+    Order.objects.create(name="order", note=note, placed_at=timezone.now())
+
+
+def _handle_payment(webhook: Any) -> None:
+    insert_order.run(webhook.body.decode())
+
+
+def register_handler() -> None:
+    """Register an inbound handler that does the work of `insert_order`."""
+    from webhooks_app.inbound import webhook_handler
+
+    webhook_handler("stripe", "invoice.paid")(_handle_payment)
+
+
+@signals.worker_init.connect  # type: ignore[untyped-decorator]
+def prepare_for_inbound_events(**_: Any) -> None:
+    """Register the handler if BENCH_INBOUND is set."""
+    if os.environ.get("BENCH_INBOUND"):
+        register_handler()
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]

@@ -85,6 +85,9 @@ WEBHOOKS = {
 }
 if os.environ.get("BENCH_DEFAULT_LIMITS"):
     del WEBHOOKS["HOST_RATE_LIMIT"], WEBHOOKS["TENANT_RATE_LIMIT"]
+if os.environ.get("BENCH_INBOUND"):
+    WEBHOOKS["INBOUND_SECRETS"] = {"stripe": "whsec_for_measuring"}
+    CELERY_DB_REUSE_MAX = 1_000_000  # Otherwise, Celery closes the connection after each task.
 if os.environ.get("BENCH_RETENTION_DAYS"):
     WEBHOOKS["RETENTION_DAYS"] = int(os.environ["BENCH_RETENTION_DAYS"])
 if os.environ.get("BENCH_PRIVATE_NETWORK"):  # Look up names as the compared servers do.

@@ -76,6 +76,7 @@ ROWS = {
     "model_import": Row("model_writes", "import_rows", in_quick=False),
     "startup": Row("startup", "web_process_overhead", in_quick=False),
     "receiving": Row("receiving", "receiving_overhead"),
+    "handling": Row("handling", "compare_with_task", in_quick=False),
     "latency": Row("latency", "emit_to_received"),
     "realistic_10": Row("realistic", "at_10_per_second", in_quick=False),
     "realistic_100": Row("realistic", "at_100_per_second"),

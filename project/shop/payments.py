@@ -7,7 +7,7 @@ from webhooks_app.inbound import InboundWebhook, webhook_handler
 
 @webhook_handler("stripe", "payment_intent.succeeded")
 def record_payment(webhook: InboundWebhook) -> None:
-    """Mark the order as paid. The handler is idempotent because it can be called more than once."""
+    """Mark the order as paid. Stripe can report several payments for one order."""
     number = webhook.data["data"]["object"]["metadata"]["order"]
     order = Order.objects.get(pk=number)
     if order.status != Order.Status.PAID:

@@ -21,27 +21,23 @@ def is_repaired():
     return Path(FOLDER, "repaired").exists()
 
 
-@webhook_handler("github", "healthy")
 def work(webhook):
     time.sleep(0.2)  # A crash or a kill finds this handler running.
     complete(webhook)
 
 
-@webhook_handler("github", "failing")
 def fail(webhook):
     if not is_repaired():
         raise KeyError
     complete(webhook)
 
 
-@webhook_handler("github", "hanging")
 def hang(webhook):
     if not is_repaired():
         threading.Event().wait()
     complete(webhook)
 
 
-@webhook_handler("github", "crashing")
 def crash(webhook):
     if not is_repaired():
         time.sleep(0.1)
@@ -49,5 +45,11 @@ def crash(webhook):
     complete(webhook)
 
 
-for event_type in os.environ.get("NEW_HANDLERS", "").split():
-    webhook_handler("github", event_type)(complete)
+def register(new_types):
+    handlers = {"healthy": work, "failing": fail, "hanging": hang, "crashing": crash}
+    for event_type, handler in (handlers | dict.fromkeys(new_types.split(), complete)).items():
+        webhook_handler("github", event_type)(handler)
+
+
+if "NEW_HANDLERS" in os.environ:
+    register(os.environ["NEW_HANDLERS"])

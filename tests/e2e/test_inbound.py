@@ -1,6 +1,7 @@
 """Each inbound event is handled, or is waiting or failed and reported. The handlers keep the record."""
 
 import json
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -10,12 +11,13 @@ from django.db.models import F
 from django.db.models.functions import Now
 from django.test import Client
 
+from tests.e2e import inbound_handlers
 from tests.e2e.broker import redis_broker
 from tests.e2e.listening import DefaultRunCommand
 from tests.e2e.processes import Worker
 from tests.support.ops.scraping import scrape
 from tests.support.providers.signing import SECRET, headers_of
-from webhooks_app.inbound import webhook_handler
+from webhooks_app.exceptions import Conflict
 from webhooks_app.inbound.actions import process_again
 from webhooks_app.models import InboundEvent
 from webhooks_app.ops.alerts.sending import send_alerts
@@ -25,6 +27,7 @@ SHORT_WAITS = {
     "webhooks_app.inbound.processing:CLAIM_DURATION": 2.0,
     "webhooks_app.worker.inbound:CLAIM_DURATION": 2.0,
     "webhooks_app.worker.inbound:HANDLER_TIMEOUT_SECONDS": 2.0,
+    "webhooks_app.inbound.triage:HANDOVER_TIME": 0.5,
 }
 # Only the second worker has a handler for `new`, and only the third has one for `missing`.
 WORKING = ("healthy", "new")
@@ -69,7 +72,8 @@ class Project:
         waiting = InboundEvent.objects.filter(state="pending", claim=None, next_at__gt=Now())
 
         def check():
-            waiting.exclude(type__in=BROKEN, attempts__gte=max_attempts).update(next_at=Now())
+            retried = waiting.exclude(type__in=BROKEN, attempts__gte=max_attempts).exclude(type="missing")
+            retried.update(next_at=Now())
             return condition()
 
         self.stage.until(check, what, seconds=120, every=0.2)
@@ -82,14 +86,14 @@ def test_every_event_is_handled_or_reported(
 ):
     options = {"QUEUE": queue, "INBOUND_SECRETS": {"github": SECRET}}
     stage = make_stage(redis_broker(redis_url), postgres=own_postgres.url, **options)
-    webhook_handler("github", *WORKING, *BROKEN)(pytest.fail)
+    inbound_handlers.register("new missing")
     project = Project(stage, worker_class)
     events = InboundEvent.objects.all()
     traffic = ["healthy", "unwanted", "new", "healthy"] * 5
 
     outdated_worker = project.start_worker()
     project.send("failing", "missing", *traffic)
-    stage.until(lambda: not events.filter(type="new", attempts=0).exists(), "the worker sees the events")
+    stage.until(lambda: not events.filter(type="new", error="").exists(), "the worker sees the events")
     project.send("hanging", *traffic)
     stage.until(events.filter(type="hanging", attempts=1).exists, "a handler hangs")
     outdated_worker.kill()
@@ -102,6 +106,7 @@ def test_every_event_is_handled_or_reported(
     project.send("healthy", "healthy", "crashing", "failing", *traffic)
 
     unsettled = events.filter(state="pending").exclude(type__in=BROKEN, attempts__gte=4, claim=None)
+    unsettled = unsettled.exclude(type="missing", error="handler_missing")
     project.skip_waits_until(lambda: not unsettled.exists(), "only the broken events are left")
     last_chance = events.filter(event_id="0")
     last_chance.update(attempts=12, next_at=Now())
@@ -131,7 +136,8 @@ def test_every_event_is_handled_or_reported(
     (stage.folder / "repaired").touch()
     project.start_worker("new missing")
     for event in events.filter(state__in=["pending", "failed"]):
-        process_again(stage.actor, event)
+        with suppress(Conflict):  # The event without a handler may be due already.
+            process_again(stage.actor, event)
     stage.until(lambda: not events.filter(state="pending").exists(), "the repaired events are handled")
     assert project.get_completed() == project.get_sent(*WORKING, *BROKEN)
     assert list_inbound_problems() == []

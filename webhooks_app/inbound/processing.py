@@ -12,13 +12,15 @@ from functools import partial
 from urllib.parse import parse_qsl
 from uuid import uuid4
 
+from django.db import connections
 from django.db.models import F, QuerySet
 
 from ..conf import current
 from ..core.handler_plans import plan_calls
 from ..core.providers import PROVIDER_CLASS_ERROR
 from ..core.retries.policies import STANDARD
-from ..db.transactions import db_now
+from ..db.dialect import get_dialect
+from ..db.transactions import db_now, open_cursor
 from ..models import InboundEvent
 from ..models.inbound import BODY_FORM_KEY, HANDLER_MISSING, ON_COMMIT_FAILED, QUERY_KEY, WORKER_LOST
 from ..runtime.callbacks import call_synchronously, get_function_name
@@ -32,6 +34,31 @@ logger = logging.getLogger("webhooks_app.inbound")
 
 CLAIM_DURATION = timedelta(minutes=1)
 PENDING = InboundEvent.State.PENDING
+# These statements run for every event, and the ORM would need longer to build them than to run them.
+# This one matches no row if another worker has taken the event since it was read.
+_CLAIM_EVENT = f"""
+    UPDATE webhooks_app_inboundevent
+    SET claim = %(token)s,
+        next_at = %(expires_at)s,
+        started_at = %(now)s,
+        attempts = attempts + 1,
+        unparsed_request = COALESCE(unparsed_request, %(unparsed)s)
+    WHERE id = %(id)s
+        AND attempts = %(attempts)s
+        AND state = '{PENDING}'
+        AND next_at <= %(now)s
+    RETURNING *
+"""
+_FINISH_EVENT = f"""
+    UPDATE webhooks_app_inboundevent
+    SET state = '{InboundEvent.State.PROCESSED}',
+        claim = NULL,
+        next_at = NULL,
+        finished_at = %(now)s,
+        error = ''
+    WHERE id = %(id)s
+        AND claim = %(token)s
+"""
 
 
 def is_suspect(event: InboundEvent | DueEvent) -> bool:
@@ -43,33 +70,44 @@ def is_suspect(event: InboundEvent | DueEvent) -> bool:
     return event.error == WORKER_LOST
 
 
-def claim_events(alias: str, limit: int, candidates: Sequence[DueEvent] | None = None) -> list[InboundEvent]:
+def claim_events(
+    alias: str, limit: int, candidates: Sequence[DueEvent] | None = None, *, records_progress: bool = True
+) -> list[InboundEvent]:
     """Claim and return up to `limit` of the candidates, which are by default the oldest due events."""
     now = db_now(alias)
-    due = filter_due(alias, now)
     claimed: list[InboundEvent] = []
-    for candidate in read_due_events(due) if candidates is None else candidates:
+    for candidate in read_due_events(filter_due(alias, now)) if candidates is None else candidates:
         if len(claimed) == limit:
             break
         if is_suspect(candidate) and any(map(is_suspect, claimed)):
             continue
-        # This matches no row if another worker has taken the event since it was read.
-        row = due.filter(pk=candidate.pk, attempts=candidate.attempts)
         # One lost attempt is usually due to a deployment, and its claim has outlasted the first retry delay.
         if candidate.claim and candidate.attempts > 1:
+            row = filter_due(alias, now).filter(pk=candidate.pk, attempts=candidate.attempts)
             if _record_failure(row, candidate, WORKER_LOST, now):
                 _log_lost_attempt(candidate)
-            continue
-        if candidate.is_unparsed and candidate.unparsed_request is None:
-            row.update(unparsed_request="")  # Only its error says so, and a lost attempt would replace that.
-        token = uuid4()
-        if row.update(claim=token, next_at=now + CLAIM_DURATION, started_at=now, attempts=F("attempts") + 1):
+        elif event := _claim_event(alias, candidate, now):
             if candidate.claim:
                 _log_lost_attempt(candidate)
-            claimed += InboundEvent.objects.using(alias).filter(pk=candidate.pk, claim=token)
-    if claimed:
+            claimed.append(event)
+    if claimed and records_progress:
         record_progress(alias, now)
     return claimed
+
+
+def _claim_event(alias: str, candidate: DueEvent, now: datetime) -> InboundEvent | None:
+    params = {
+        "id": candidate.pk,
+        "attempts": candidate.attempts,
+        "token": uuid4(),
+        "now": now,
+        "expires_at": now + CLAIM_DURATION,
+        # If only the error says that a request is unparsed, a lost attempt would replace it.
+        "unparsed": "" if candidate.is_unparsed else None,
+    }
+    statement = get_dialect(connections[alias]).bind(_CLAIM_EVENT, params)
+    events = list(InboundEvent.objects.raw(*statement, using=alias))
+    return events[0] if events else None
 
 
 def _log_lost_attempt(event: DueEvent) -> None:
@@ -95,24 +133,25 @@ def extend_claims(alias: str, events: Collection[InboundEvent]) -> None:
 
 def process_event(alias: str, event: InboundEvent) -> None:
     """Call the handlers of a claimed event and record the outcome."""
-    row = _filter_claimed(alias, event)
     # A stored event can be pending although it has used its last attempt.
     if event.attempts > STANDARD.max_attempts:
         error = WORKER_LOST
     elif event.unparsed_request is None:
-        error = _call_handlers(row, event)
-    elif parse_again(row, event):
+        error = _call_handlers(alias, event)
+    elif parse_again(_filter_claimed(alias, event), event):
         return
     else:
         error = PROVIDER_CLASS_ERROR
     now = db_now(alias)
     if error == HANDLER_MISSING:
-        row.update(attempts=F("attempts") - 1, **build_postponement(event.received_at, now))
+        postponement = build_postponement(event.received_at, now)
+        _filter_claimed(alias, event).update(attempts=F("attempts") - 1, **postponement)
         log_missing_handler(event)
     elif error:
-        _record_failure(row, event, error, now)
+        _record_failure(_filter_claimed(alias, event), event, error, now)
     else:
-        row.update(state=InboundEvent.State.PROCESSED, claim=None, next_at=None, finished_at=now, error="")
+        with open_cursor(alias) as tx:
+            tx.execute(_FINISH_EVENT, {"id": event.pk, "token": event.claim, "now": now})
 
 
 def process_due() -> None:
@@ -127,14 +166,14 @@ def process_due() -> None:
                 process_event(alias, event)
 
 
-def _call_handlers(row: QuerySet[InboundEvent], event: InboundEvent) -> str:
+def _call_handlers(alias: str, event: InboundEvent) -> str:
     """Call the event's unfinished handlers until one fails. Return the error, or an empty string."""
     handlers = match_handlers(event.provider, event.type, event.headers)
     runs = read_runs(event)
     plan = plan_calls(event.handlers or (), list(handlers), runs)
     # Later workers must know these names, even if this one does not survive the calls.
     if plan.expected != event.handlers:
-        row.update(handlers=plan.expected)
+        _filter_claimed(alias, event).update(handlers=plan.expected)
     for name, recorded_name in plan.calls.items():
         call = partial(call_synchronously, handlers[name], _build_webhook(event))
         try:
@@ -144,7 +183,7 @@ def _call_handlers(row: QuerySet[InboundEvent], event: InboundEvent) -> str:
         except BaseException as exception:  # Handlers can raise anything, including CancelledError.
             logger.exception("A handler failed for inbound event %s.", event.pk)
             return f"{type(exception).__name__} in {get_function_name(handlers[name])}"
-    if names := [name for name, run in runs.items() if run.has_unfinished_callbacks]:
+    if names := [name for name, has_unfinished_callbacks in runs.items() if has_unfinished_callbacks]:
         message = "%s has committed for inbound event %s, but an on_commit() callback did not return."
         logger.error(message, ", ".join(names), event.pk)
         return ON_COMMIT_FAILED

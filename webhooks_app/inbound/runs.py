@@ -17,6 +17,7 @@ from ..conf import current
 from ..db.broken_transactions import require_intact_transaction
 from ..db.late_begin import atomic_from_first_write
 from ..db.routers import APP_LABEL, get_handler_database
+from ..db.transactions import open_cursor
 from ..models import HandlerRun, InboundEvent
 from ..runtime.callbacks import get_function_name
 from .lost_writes import WriteWatch
@@ -28,6 +29,12 @@ _BROKEN_TRANSACTION: Final = (
     "closed the connection. Give a query that may fail its own transaction.atomic() block, and catch the "
     "error outside that block."
 )
+_SELECT_RUNS: Final = """
+    SELECT handler, has_unfinished_callbacks
+    FROM webhooks_app_handlerrun
+    WHERE event_received_at = %(received_at)s
+        AND event_key = %(key)s
+"""
 
 
 class _AlreadyFinished(Exception):
@@ -40,13 +47,18 @@ def filter_runs(event: InboundEvent) -> QuerySet[HandlerRun]:
     return runs.filter(event_received_at=event.received_at, event_key=event.pk)
 
 
-def read_runs(event: InboundEvent) -> dict[str, HandlerRun]:
-    """Return the result of `filter_runs()` by the handler's name."""
-    return {run.handler: run for run in filter_runs(event)}
+def read_runs(event: InboundEvent) -> dict[str, bool]:
+    """Return the handlers that have finished an event, and whether each has unfinished callbacks."""
+    with open_cursor(get_handler_database()) as tx:
+        rows = tx.query(_SELECT_RUNS, {"received_at": event.received_at, "key": event.pk})
+    return {name: bool(has_unfinished_callbacks) for name, has_unfinished_callbacks in rows}
 
 
-def call_once(event: InboundEvent, name: str, call: Callable[[], None]) -> HandlerRun:
-    """Call a handler in a transaction, and return its record. After an exception, it must be retried."""
+def call_once(event: InboundEvent, name: str, call: Callable[[], None]) -> bool:
+    """Call a handler in a transaction, and return whether it has unfinished callbacks.
+
+    After an exception, the handler must be retried.
+    """
     alias = get_handler_database()
     run = HandlerRun(event_received_at=event.received_at, event_key=event.pk, handler=name)
     callback_errors: list[BaseException] = []
@@ -65,13 +77,13 @@ def call_once(event: InboundEvent, name: str, call: Callable[[], None]) -> Handl
             except IntegrityError:
                 raise _AlreadyFinished from None
     except _AlreadyFinished:
-        return filter_runs(event).get(handler=name)
+        return read_runs(event)[name]
     for error in callback_errors:
         logger.error("An on_commit() callback failed for inbound event %s.", event.pk, exc_info=error)
     if run.has_unfinished_callbacks != bool(callback_errors):
         run.has_unfinished_callbacks = bool(callback_errors)
         run.save(using=alias, update_fields=["has_unfinished_callbacks"])
-    return run
+    return run.has_unfinished_callbacks
 
 
 def _list_atomic_aliases() -> list[str]:

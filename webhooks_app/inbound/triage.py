@@ -24,14 +24,13 @@ from .schedule import are_announced, build_postponement, filter_due, record_prog
 
 logger = logging.getLogger("webhooks_app.inbound")
 
-# A worker looks for events whenever a handler returns. It reads more than it has threads for, because other
-# workers compete for the same events.
+# A worker reads more events than it has threads for, because other workers compete for the same events.
 MAX_CANDIDATES: Final = 50
 # The number of events that it reads if some of them have no handler.
 PAGE_SIZE: Final = 250
 # A worker that lacks one of an event's handlers leaves the event to the other workers for this long after it
-# has become due. An idle worker polls several times in this period.
-HANDOVER_TIME = timedelta(seconds=15)
+# has become due. An idle worker polls at least twice in this period.
+HANDOVER_TIME = timedelta(seconds=30)
 _log_limiter = LogLimiter()
 
 

@@ -15,7 +15,7 @@ from ..inbound.processing import (
     process_event,
     release_claims,
 )
-from ..inbound.triage import triage_events
+from ..inbound.triage import DueEvent, triage_events
 from ..models import InboundEvent
 from .background import BackgroundThread, hold_per_process
 
@@ -29,6 +29,8 @@ POLL_SECONDS = 5.0
 HANDLER_TIMEOUT_SECONDS = 3_600.0
 # A connection that no handler has needed for this long is closed, whatever CONN_MAX_AGE allows.
 MAX_IDLE_CONNECTION_SECONDS = 60.0
+# The due events are read again after this time, even if some of them are left.
+MAX_CANDIDATE_AGE_SECONDS = 1.0
 
 
 class InboundThreads(BackgroundThread):
@@ -47,6 +49,8 @@ class InboundThreads(BackgroundThread):
         self._running: dict[threading.Thread, tuple[InboundEvent, float]] = {}
         self._connections = KeptConnections()
         self._extended_at = -math.inf
+        self._candidates: list[DueEvent] = []
+        self._triaged_at = -math.inf
         super().__init__(interval=min(interval, CLAIM_DURATION.total_seconds() / 4))
 
     def _run(self) -> None:
@@ -67,16 +71,36 @@ class InboundThreads(BackgroundThread):
         free_threads = 0 if self._stopping.is_set() else MAX_HANDLER_THREADS - len(self._running)
         if not free_threads:
             return
-        triage = triage_events(alias, skip_suspects=any(map(is_suspect, running)))
-        claimed = claim_events(alias, free_threads, triage.candidates) if triage.candidates else []
+        if self._candidates and time.monotonic() - self._triaged_at < MAX_CANDIDATE_AGE_SECONDS:
+            claimed = self._claim_next_candidates(alias, free_threads)
+        else:
+            claimed = self._triage_and_claim(alias, free_threads, skip_suspects=any(map(is_suspect, running)))
         for index, event in enumerate(claimed):
             try:
                 self._start(event)
             except Exception:  # The thread limit is reached.
                 release_claims(alias, claimed[index:])
                 raise
+
+    def _triage_and_claim(self, alias: str, limit: int, *, skip_suspects: bool) -> list[InboundEvent]:
+        triage = triage_events(alias, skip_suspects=skip_suspects)
+        claimed = claim_events(alias, limit, triage.candidates) if triage.candidates else []
+        keys = {event.pk for event in claimed}
+        others = [event for event in triage.candidates if event.pk not in keys and not is_suspect(event)]
+        self._candidates = others if len(claimed) == limit else []
+        self._triaged_at = time.monotonic()
         if triage.has_more:
             self._wakeup.set()
+        return claimed
+
+    def _claim_next_candidates(self, alias: str, limit: int) -> list[InboundEvent]:
+        """Continue with the last triage's events, so that a backlog is not read again for each of them."""
+        claimed = claim_events(alias, limit, self._candidates[:limit], records_progress=False)
+        del self._candidates[:limit]
+        if len(claimed) < limit:  # They have run out, or another worker has taken them.
+            self._candidates = []
+            self._wakeup.set()
+        return claimed
 
     def _abandon_hung_handlers(self) -> None:
         """Free the slots of hung handlers. Their claims expire, and the events are retried."""

@@ -1,4 +1,4 @@
-"""The migrations that drop unused columns, delete stored filter previews and copy the creators of links."""
+"""The migrations that drop unused columns, and that delete or convert stored data."""
 
 from datetime import timedelta
 from importlib import import_module
@@ -9,7 +9,14 @@ from django.utils import timezone
 
 from tests.migrations.rows import VENDORS
 from tests.support.databases import ALIAS, APP, Database
-from webhooks_app.models import ApiKey, AuditEntry, IdempotencyRecord
+from webhooks_app.models import (
+    ApiKey,
+    AuditEntry,
+    IdempotencyRecord,
+    PipelineLock,
+    RefusedRecord,
+    TopicSubscription,
+)
 
 UNUSED_COLUMNS = {"starved", "woken_until"}
 
@@ -109,3 +116,31 @@ def test_creators_of_active_links_are_copied_from_the_audit_log(database: Databa
         ("user", "7", False),
         *[(None, None, False)] * 3,
     ]
+
+
+def test_rejected_records_get_codes_and_stalls_move_to_their_subscriptions(database: Database):
+    now = timezone.now().replace(microsecond=0)
+    codes = {
+        "type: is missing: the record is not a CloudEvent, and the subscription has no event_type": (
+            "no_event_type"
+        ),
+        "tenant: is missing; it is required to identify the tenant": "no_tenant",
+        "offsets 1 to 2 were deleted before they were read": "deleted_unread",
+        "is too large": None,
+    }
+    database.migrate()
+    subscription = TopicSubscription.objects.using(ALIAS).create(
+        public_id="sub_1", next_at=now, created_at=now, updated_at=now
+    )
+    records = RefusedRecord.objects.using(ALIAS)
+    for reason in codes:
+        records.create(
+            subscription_id=subscription.pk, record_id=reason, reason=reason, size=0, refused_at=now
+        )
+    locks = PipelineLock.objects.using(ALIAS)
+    locks.create(name="unread:sub_1", value=int(now.timestamp()))
+    database.migrate("0061")
+    database.migrate()
+    assert dict(records.filter(envelope=None).values_list("reason", "code")) == codes
+    assert TopicSubscription.objects.using(ALIAS).get().unread_since == now
+    assert not locks.filter(name__startswith="unread:").exists()

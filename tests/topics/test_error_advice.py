@@ -12,7 +12,7 @@ from webhooks_app.api.serializers.subscriptions import Subscription
 from webhooks_app.models import RefusedRecord
 from webhooks_app.ops.doctor.flow import check_rejected_records
 from webhooks_app.ops.subscriptions import find_failing_subscriptions
-from webhooks_app.topics.base import Record
+from webhooks_app.topics.base import Record, build_gap_record
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.store import store_records
 from webhooks_app.topics.subscriptions import create_subscription
@@ -50,7 +50,7 @@ def test_advice_is_shown_with_the_error(error: str, advice: str, settings: Any, 
         (Record("1", b"{}"), "Set the subscription's event_type"),
         (Record("1", event(1)), "Check the subscription's tenant_attribute"),
         (
-            Record("1", b"", fault="offsets 1 to 2 were deleted before they were read"),
+            build_gap_record("1", "offsets 1 to 2"),
             "keep records for longer",
         ),
         (Record("1", b"{"), "Correct the producer"),

@@ -8,7 +8,7 @@ from tests.support.brokers.reading import OPERATOR, STRUCTURED, event, let_claim
 from tests.support.pipeline.fixtures import Clock
 from webhooks_app.db import transactions
 from webhooks_app.db.transactions import db_now
-from webhooks_app.models import PipelineLock, TopicSubscription
+from webhooks_app.models import TopicSubscription
 from webhooks_app.ops.doctor.flow import check_topics
 from webhooks_app.ops.subscriptions import find_failing_subscriptions
 from webhooks_app.topics import reading
@@ -16,7 +16,7 @@ from webhooks_app.topics.base import INITIAL_BATCH_RECORDS, Record, get_next_bat
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.redis_streams import RedisStreams
 from webhooks_app.topics.store import store_records
-from webhooks_app.topics.subscriptions import create_subscription, delete_subscription, pause, resume
+from webhooks_app.topics.subscriptions import create_subscription, pause, resume
 
 pytestmark = pytest.mark.django_db
 
@@ -132,14 +132,6 @@ def test_events_of_an_older_release_are_progress(run_slice, clock):
     clock.advance(hours=1)
     TopicSubscription.objects.update(last_event_at=db_now("default"))
     assert run_slice(Reader(5)) == ""
-
-
-def test_deleted_subscription_leaves_no_row(run_slice, subscription):
-    run_slice(Reader(5))
-    rows = PipelineLock.objects.filter(name__contains=subscription.public_id)
-    assert rows.exists()
-    delete_subscription(OPERATOR, subscription)
-    assert not rows.exists()
 
 
 def test_oversized_batch_is_stored_in_several_transactions(monkeypatch):

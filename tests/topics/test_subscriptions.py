@@ -13,8 +13,6 @@ from webhooks_app.actions.access.loops import is_same_topic
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.actions.retention.erase import erase
-from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations.config import Login
 from webhooks_app.events import EventRef, record_drafts
@@ -23,7 +21,7 @@ from webhooks_app.models import AuditEntry, OutboxEntry, RefusedRecord, TopicSub
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.claims import ClaimLostError, claim_subscription, extend_claim, release_claim
 from webhooks_app.topics.kinds import build_place, get_source
-from webhooks_app.topics.store import MAX_REJECTED_RECORDS, store_records
+from webhooks_app.topics.store import store_records
 from webhooks_app.topics.subscriptions import (
     create_subscription,
     delete_subscription,
@@ -34,7 +32,6 @@ from webhooks_app.topics.subscriptions import (
     visible_subscriptions,
 )
 from webhooks_app.worker import inline
-from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db
 OPERATOR = operator("command", "tests")
@@ -211,20 +208,6 @@ def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: p
     assert OutboxEntry.objects.count() == 499
     assert RefusedRecord.objects.get().record_id == "333"
     assert len(tried) < 20
-
-
-def test_rejected_records_are_bounded_erased_and_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
-    subscription = claimed(tenant_id="acme")
-    for start in (0, 0, 600):  # The first records are redelivered after a crash.
-        store_records("default", subscription, [plain(start + number) for number in range(600)])
-    kept = RefusedRecord.objects.order_by("pk").values_list("record_id", flat=True)
-    assert (len(kept), kept[0]) == (MAX_REJECTED_RECORDS, "200")
-    for tenant_id, size in (("birch", 8), ("acme", 0)):
-        erase(OPERATOR, tenant_id=tenant_id)
-        run_jobs()
-        assert len(RefusedRecord.objects.latest("pk").body) == size
-    RefusedRecord.objects.update(refused_at="2020-01-01T00:00:00Z")
-    assert prune().refused_records == MAX_REJECTED_RECORDS
 
 
 def test_login_is_reencrypted_with_a_new_master_key(settings: Any) -> None:

@@ -4,6 +4,7 @@ A topic subscription reads records from a message broker and turns them into eve
 become an event is rejected. The model that stores rejected records is named RefusedRecord.
 """
 
+import json
 from typing import Any
 
 from django.contrib import admin, messages
@@ -189,15 +190,24 @@ class RefusedRecordAdmin(TopicsAdmin):
     hide_from_menu = True
     list_display = ("record", "subscription", "reason", "size_display", "rejected_at")
     search_help_text = "Search by subscription ID."
-    fields = ("subscription", "record", "reason", "fix", "size_display", "rejected_at", "body_display")
-    payload_fields = ("body_display",)
+    fields = (
+        "subscription",
+        "record",
+        "reason",
+        "fix",
+        "size_display",
+        "rejected_at",
+        "attributes",
+        "body_display",
+    )
+    payload_fields = ("attributes", "body_display")
 
     record = text_column("record_id", "record")
     size_display = text_column("size", "size in bytes")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[RefusedRecord]:
-        """Return records with their subscriptions, deferring the body."""
-        return super().get_queryset(request).select_related("subscription").defer("body")
+        """Return records with their subscriptions, deferring their contents."""
+        return super().get_queryset(request).select_related("subscription").defer("body", "envelope")
 
     def search(self, queryset: QuerySet[RefusedRecord], term: str) -> QuerySet[RefusedRecord]:
         """Return the records of a subscription."""
@@ -206,12 +216,18 @@ class RefusedRecordAdmin(TopicsAdmin):
     @admin.display(description="how to fix")
     def fix(self, record: RefusedRecord) -> str:
         """Return the advice for the record's reason."""
-        return get_rejection_fix([record.reason])
+        return get_rejection_fix([(record.code, record.envelope is not None)])
 
     @admin.display(description="rejected at")
     def rejected_at(self, record: RefusedRecord) -> str:
         """Return when the record was rejected."""
         return texts.format_timestamp(record.refused_at, seconds=True)
+
+    @admin.display(description="attributes")
+    def attributes(self, record: RefusedRecord) -> str:
+        """Return the CloudEvents attributes that the record had in its headers."""
+        attributes = json.loads(record.envelope)["attributes"] if record.envelope else {}
+        return texts.render_text("\n".join(f"{name}: {value}" for name, value in attributes.items()))
 
     @admin.display(description="body")
     def body_display(self, record: RefusedRecord) -> str:

@@ -1,12 +1,12 @@
-"""Find the topic records that were rejected, and so never became events."""
+"""Find the topic records that were rejected, and so have not become events."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 
-from django.db.models import Count, Min
+from django.db.models import Count, Min, Q
 
-from ..core.errors.topics import REJECTION_CAUSES, get_rejection_fix
+from ..core.errors.topics import get_rejection_fix
 from ..models import RefusedRecord
 
 
@@ -24,7 +24,9 @@ def find_rejection_fix(alias: str, rejections: Collection[Rejection], since: dat
     """Return the advice for the records that these subscriptions rejected after `since`."""
     subscription_pks = [rejection.pk for rejection in rejections]
     rows = RefusedRecord.objects.using(alias).filter(subscription__in=subscription_pks, refused_at__gt=since)
-    causes = [cause for cause in REJECTION_CAUSES if rows.filter(reason__endswith=cause).exists()]
+    causes = list(
+        rows.annotate(is_whole=Q(envelope__isnull=False)).values_list("code", "is_whole").distinct()
+    )
     return f"Open the subscription in the admin to see the records. {get_rejection_fix(causes)}"
 
 

@@ -48,6 +48,7 @@ class Record:
         offset: The position to resume after, if the broker needs the consumer to track it.
         fault: The reason why the record could not be read, if any. Such a record is stored as rejected.
         is_skipped: Whether the record only advances the position, such as a Kafka tombstone.
+        is_gap: Whether the fault is that the broker has deleted unread records.
     """
 
     id: str
@@ -59,6 +60,13 @@ class Record:
     offset: str = ""
     fault: str = ""
     is_skipped: bool = False
+    is_gap: bool = False
+
+
+def build_gap_record(record_id: str, lost: str, *, partition: str = "", offset: str = "") -> Record:
+    """Return a record that reports deleted records. `lost` names them, as in "offsets 1 to 5"."""
+    fault = f"{lost} were deleted before they were read"
+    return Record(record_id, b"", partition=partition, offset=offset, fault=fault, is_gap=True)
 
 
 def build_record_id(position: str, body: bytes, timestamp: object = "") -> str:

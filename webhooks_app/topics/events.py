@@ -11,7 +11,7 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from ..conf import current
-from ..core.errors.topics import NO_EVENT_TYPE, NO_TENANT
+from ..core.errors.topics import RejectionCode
 from ..core.events import relay
 from ..core.events.envelope import max_input_bytes
 from ..core.formats.cloudevents import STRUCTURED
@@ -31,6 +31,14 @@ from .base import Record
 # this much of the period would remain for delivery, the period starts when the record is read.
 MIN_DELIVERY_TIME: Final = timedelta(hours=12)
 _REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
+
+
+class InvalidRecord(InvalidValue):
+    """A record cannot become an event, for a reason that has its own code."""
+
+    def __init__(self, code: RejectionCode, path: str, message: str) -> None:
+        super().__init__(path, message)
+        self.code = code
 
 
 class TopicEvent(NamedTuple):
@@ -69,7 +77,8 @@ def _choose_retention_start(
 def convert_record(subscription: TopicSubscription, record: Record) -> TopicEvent:
     """Return the event that a record describes. Raises InvalidValue."""
     if record.fault:
-        raise InvalidValue("", record.fault)
+        code = RejectionCode.DELETED_UNREAD if record.is_gap else RejectionCode.UNREADABLE
+        raise InvalidRecord(code, "", record.fault)
     if len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
         raise InvalidValue("", "is too large")
     media_type = relay.get_media_type(record.media_type)
@@ -92,7 +101,8 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
     if _is_unlabeled_cloudevent(subscription, data.value):
         return _convert_cloudevent(subscription, data.value, _extract_data(data.value))
     if subscription.event_type is None:
-        raise InvalidValue("type", NO_EVENT_TYPE)
+        message = "is missing: the record is not a CloudEvent, and the subscription has no event_type"
+        raise InvalidRecord(RejectionCode.NO_EVENT_TYPE, "type", message)
     arguments = {
         "type": subscription.event_type,
         "data": data.value,
@@ -175,7 +185,9 @@ def _get_tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> An
     if name is None:
         return subscription.tenant_id
     if not event.get(name):
-        raise InvalidValue(name, NO_TENANT)
+        raise InvalidRecord(
+            RejectionCode.NO_TENANT, name, "is missing; it is required to identify the tenant"
+        )
     return event[name]
 
 

@@ -12,7 +12,6 @@ from typing import Any, Final
 from kafka import KafkaConsumer, TopicPartition, errors
 from kafka.net.compat import KafkaNetClient
 
-from ..core.errors.topics import DELETED_UNREAD
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
 from ..destinations.kafka import Kafka as Destination
@@ -26,6 +25,7 @@ from .base import (
     Beginning,
     Record,
     Source,
+    build_gap_record,
     build_record_id,
 )
 from .kafka_batches import BatchDecoder, Fault
@@ -207,8 +207,10 @@ class _Reader:
         first_offset = self._consumer.beginning_offsets([partition], self._get_timeout_ms())[partition]
         self._consumer.seek(partition, first_offset)
         if first_offset > expected_offset:
-            reason = f"offsets {expected_offset} to {first_offset - 1} {DELETED_UNREAD}"
-            self._fetched.append(_build_unreadable_record(partition.partition, first_offset - 1, reason))
+            number = str(partition.partition)
+            last = str(first_offset - 1)
+            lost = f"offsets {expected_offset} to {last}"
+            self._fetched.append(build_gap_record(f"{number}/{last}", lost, partition=number, offset=last))
 
 
 def _build_unreadable_record(partition: int, offset: int, reason: str) -> Record:

@@ -20,7 +20,6 @@ from nats.errors import NoRespondersError
 from nats.js.api import DEFAULT_PREFIX, AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy
 from nats.js.errors import APIError, NotFoundError
 
-from ..core.errors.topics import DELETED_UNREAD
 from ..core.topic_gaps import covers_subject
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
@@ -39,6 +38,7 @@ from .base import (
     Record,
     Source,
     TopicError,
+    build_gap_record,
     build_record_id,
     get_next_batch_size,
 )
@@ -244,9 +244,7 @@ class _Reader:
             return []
         # Limits discard the oldest messages. One that is missing after the first was deleted on purpose.
         return [
-            Record(
-                f"{stream}/{gap[0]}-{gap[-1]}", b"", fault=f"messages {gap[0]} to {gap[-1]} {DELETED_UNREAD}"
-            )
+            build_gap_record(f"{stream}/{gap[0]}-{gap[-1]}", f"messages {gap[0]} to {gap[-1]}")
             for gap in (range(gap.start, min(gap.stop, info["state"]["first_seq"])) for gap in skipped)
             if gap
         ]

@@ -44,8 +44,9 @@ from .base import (
 )
 from .claims import CLAIM_DURATION, ClaimLostError, extend_claim, release_claim
 from .kinds import build_place, get_source
+from .rejected import get_version, load_kept
 from .stalls import forget_stall, track_stall
-from .store import store_records
+from .store import retry_records, store_records
 
 logger = logging.getLogger("webhooks_app.topics")
 
@@ -77,11 +78,11 @@ def read_topic(
     """
     error = ""
     try:
-        source = get_source(subscription.url)
-        consumer = _Consumer(alias, subscription, source, build_place(subscription, source))
-        consumer.run(stopping, sleep, is_time_up)
-        if consumer.is_stalled:
-            error = STALLED
+        if _retry_rejected(alias, subscription, lambda: stopping() or is_time_up(), sleep):
+            source = get_source(subscription.url)
+            consumer = _Consumer(alias, subscription, source, build_place(subscription, source))
+            consumer.run(stopping, sleep, is_time_up)
+            error = STALLED if consumer.is_stalled else ""
     except ClaimLostError:
         logger.info(
             "Stopped reading subscription %s: a user changed it, or another worker took over.", subscription
@@ -104,6 +105,40 @@ def read_topic(
     if error:
         logger.warning("Could not read subscription %s (%s). It will be retried.", subscription, error)
     release_claim(alias, subscription, error=error)
+
+
+def _retry_rejected(
+    alias: str,
+    subscription: TopicSubscription,
+    stopping: Callable[[], bool],
+    sleep: Callable[[float], object],
+) -> bool:
+    """Try the rejected records again if the subscription has changed, and return whether that has finished.
+
+    This precedes reading, so that their events come before those of unread records. It needs no broker.
+    """
+    version = get_version(subscription)
+    after = subscription.retried_until if subscription.retried_version == version else 0
+    if after is None:
+        return True
+    while records := load_kept(alias, subscription, after=after):
+        if _is_outbox_full(alias):
+            extend_claim(alias, subscription, error=OUTBOX_FULL)
+            sleep(1.0)
+        else:
+            retry_records(alias, subscription, records)
+            after = records[-1].key
+            extend_claim(alias, subscription, retried_version=version, retried_until=after)
+        if stopping():
+            return False
+    extend_claim(alias, subscription, retried_version=version, retried_until=None)
+    return True
+
+
+def _is_outbox_full(alias: str) -> bool:
+    # `set_aside_at` marks quarantined events, which are not waiting for fan-out.
+    backlog = OutboxEntry.objects.using(alias).filter(dispatched_at=None, set_aside_at=None)
+    return backlog.order_by()[: MAX_OUTBOX_BACKLOG + 1].count() > MAX_OUTBOX_BACKLOG
 
 
 def remove_from_broker(subscription: TopicSubscription) -> None:
@@ -139,7 +174,6 @@ class _Consumer:
         self._error = ""
         self._rejected_indexes: list[int] = []
         self._was_last_read_empty = False
-        self._may_have_stall_row = True
         self.is_stalled = subscription.error == STALLED
 
     def run(
@@ -227,9 +261,7 @@ class _Consumer:
         """Periodically extend the claim and record the lag. Return whether the outbox is full."""
         if monotonic() < self._next_check_at:
             return False
-        # `set_aside_at` marks quarantined events, which are not waiting for fan-out.
-        backlog = OutboxEntry.objects.using(self._alias).filter(dispatched_at=None, set_aside_at=None)
-        is_full = backlog.order_by()[: MAX_OUTBOX_BACKLOG + 1].count() > MAX_OUTBOX_BACKLOG
+        is_full = _is_outbox_full(self._alias)
         error = OUTBOX_FULL if is_full else self._error
         lag = self._call_reader(reader, reader.lag)
         if getattr(reader, "has_competitor", False):
@@ -248,16 +280,13 @@ class _Consumer:
         if is_full or not self._was_last_read_empty:
             return
         if lag:
-            self._may_have_stall_row = True
             self.is_stalled = track_stall(self._alias, self._subscription)
         else:
             self._end_stall()
 
     def _end_stall(self) -> None:
         self.is_stalled = False
-        if self._may_have_stall_row:
-            forget_stall(self._alias, self._subscription)
-            self._may_have_stall_row = False
+        forget_stall(self._alias, self._subscription)
 
     def _call_reader(self, reader: Reader, operation: Callable[[], T]) -> T:
         def call(budget: Budget) -> T:

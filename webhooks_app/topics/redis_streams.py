@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from redis.exceptions import MovedError, NoPermissionError, ResponseError
 
-from ..core.errors.topics import DELETED_UNREAD
 from ..core.topic_gaps import UNKNOWN_COUNT, RedisStream, measure_redis_gap
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
@@ -31,6 +30,7 @@ from .base import (
     Beginning,
     Record,
     Source,
+    build_gap_record,
     get_next_batch_size,
 )
 
@@ -181,8 +181,8 @@ class _Reader:
         if not gap.lost_count:
             self._correct_counter()
             return []
-        reason = f"entries after {position} ({gap.lost_count:,} in total) {DELETED_UNREAD}"
-        return [Record(f"{position}/{read_count}", b"", fault=reason)]
+        lost = f"entries after {position} ({gap.lost_count:,} in total)"
+        return [build_gap_record(f"{position}/{read_count}", lost)]
 
     def _find_stream(self) -> RedisStream | None:
         """Return the stream's state, or None if it is not available. Reading must continue without it."""

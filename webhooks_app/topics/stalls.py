@@ -1,35 +1,36 @@
 """Detect a subscription that reads nothing although its broker reports unread records.
 
-While that lasts, a `PipelineLock` row has the Unix time of its start, so that the time survives the end of a
-time slice and a change of worker.
+While that lasts, `TopicSubscription.unread_since` has its start, so that the time survives the end of a time
+slice and a change of worker.
 """
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from ..db.transactions import db_now
-from ..models import PipelineLock, TopicSubscription
+from ..models import TopicSubscription
+from .claims import filter_claimed
 
 STALL_DURATION: Final = timedelta(minutes=15)
 
 
 def track_stall(alias: str, subscription: TopicSubscription) -> bool:
     """Record that unread records are not being read, and return whether that has lasted STALL_DURATION."""
-    now = int(db_now(alias).timestamp())
-    rows = PipelineLock.objects.using(alias)
-    row, _ = rows.get_or_create(name=_build_name(subscription), defaults={"value": now})
-    # The subscription may have been paused or read since the row was written.
+    now = db_now(alias)
+    # The subscription may have been paused or read since the time was stored.
     last_active_at = max(subscription.updated_at, subscription.last_event_at or subscription.updated_at)
-    if int(last_active_at.timestamp()) > row.value:
-        rows.filter(name=row.name).update(value=now)
+    if subscription.unread_since is None or subscription.unread_since < last_active_at:
+        _set_start(alias, subscription, now)
         return False
-    return now - row.value >= STALL_DURATION.total_seconds()
+    return now - subscription.unread_since >= STALL_DURATION
 
 
 def forget_stall(alias: str, subscription: TopicSubscription) -> None:
     """Record that the subscription is no longer waiting for unread records."""
-    PipelineLock.objects.using(alias).filter(name=_build_name(subscription)).delete()
+    if subscription.unread_since is not None:
+        _set_start(alias, subscription, None)
 
 
-def _build_name(subscription: TopicSubscription) -> str:
-    return f"unread:{subscription.public_id}"
+def _set_start(alias: str, subscription: TopicSubscription, start: datetime | None) -> None:
+    filter_claimed(alias, subscription).update(unread_since=start)
+    subscription.unread_since = start

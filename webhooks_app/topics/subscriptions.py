@@ -29,7 +29,6 @@ from ..models import TopicSubscription
 from ..runtime.ids import new_id
 from .base import EARLIEST, LATEST
 from .kinds import check_topic
-from .stalls import forget_stall
 
 MAX_TYPE_LENGTH, MAX_TENANT_LENGTH, MAX_ATTRIBUTE_LENGTH = 128, 128, 20
 EDITABLE_FIELDS: Final = frozenset(
@@ -117,8 +116,8 @@ def update_subscription(
 ) -> TopicSubscription:
     """Update a subscription. The keys of `changes` are argument names of `create_subscription()`.
 
-    The current reader stops, and reading restarts with the new values. Setting `enabled` to False pauses the
-    subscription and leaves the records in the topic.
+    The current reader stops, and reading restarts with the new values, beginning with the rejected records.
+    Setting `enabled` to False pauses the subscription and leaves the records in the topic.
 
     Raises the same errors as `create_subscription()`, or NotFound if the subscription has been deleted.
     """
@@ -170,7 +169,6 @@ def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
         if locked is None:
             raise not_found("subscription_not_found")
         audit.record(actor, "subscription.deleted", locked)
-        forget_stall(alias, locked)
         locked.delete(using=alias)
         # `owner` is the worker that last read the topic. If there is none, the broker has no consumer.
         if locked.owner:

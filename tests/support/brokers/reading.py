@@ -21,7 +21,7 @@ from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.topics import reading, store
 from webhooks_app.topics.base import MAX_DELIVERY_COUNT
 from webhooks_app.topics.claims import claim_subscription
-from webhooks_app.topics.subscriptions import create_subscription
+from webhooks_app.topics.subscriptions import create_subscription, update_subscription
 from webhooks_app.worker.topics import TopicThreads
 
 OPERATOR = operator("command", "tests")
@@ -216,6 +216,18 @@ class Topics:
         reasons = ["Not", "Not", "data/a:", "expirytime:", "type:", "source:"]
         assert [row.reason.split()[0] for row in rows] == reasons
         assert TopicSubscription.objects.get().refused == 6
+
+    def test_correction_turns_rejected_records_into_events(self, server: Server) -> None:
+        url = self.make(server, "mistyped")
+        self.add(server, "mistyped", [event(number, tenantid="acme") for number in range(20)])
+        subscription = self.subscribe(url, tenant_attribute="tenant")
+        with worker():
+            until(lambda: RefusedRecord.objects.count() == 20)
+            update_subscription(OPERATOR, subscription, {"tenant_attribute": "tenantid"})
+            self.add(server, "mistyped", [event(20, tenantid="acme")])
+            until(lambda: 20 in written())
+        assert written() == list(range(21))
+        assert not RefusedRecord.objects.exists()
 
     def test_busy_database_does_not_cause_rejections(
         self, server: Server, monkeypatch: pytest.MonkeyPatch

@@ -22,7 +22,7 @@ from ...core.validation import InvalidValue
 from ...db.key_ranges import find_next_key, scan_key_ranges
 from ...db.keyset import build_range_filter, limit_scan
 from ...db.transactions import StatementTimeout, Tx, statement_timeout
-from ...models import Delivery, Event, Job, RefusedRecord
+from ...models import Delivery, Event, Job
 from ...models.search_key import match_exactly
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
@@ -45,11 +45,13 @@ from .erase_outbox import (
     read_latest_database_time,
     wait_for_fan_outs,
 )
+from .erase_rejected import erase_remaining_records, erase_whole_records
 
 EVENT_BATCH_SIZE = 100
 # Limit the deliveries per batch too, because one event can have very many.
 DELIVERY_BATCH_SIZE = 5_000
 INBOUND_BATCH_SIZE = 1_000
+REJECTED_BATCH_SIZE = 1_000
 # How often the job checks whether in-flight requests have finished.
 POLL_INTERVAL_SECONDS = 1.0
 COUNT_TIMEOUT_SECONDS = 10.0
@@ -67,8 +69,8 @@ def erase(
     """Start a job that erases the payloads of events that match all the supplied criteria.
 
     The job removes the bodies of the events, including replay copies and events that await fan-out. It also
-    removes the receivers' responses to these events, and the bodies of rejected topic records (records from a
-    message broker that a topic subscription could not turn into events), unless they are known to belong to
+    removes the receivers' responses to these events, and the bodies and attributes of rejected topic records
+    (records from a message broker that could not become events), unless they are known to belong to
     another tenant. If `tenant_id` is the only criterion, it also erases the tenant's inbound events. Event
     metadata and attempts are kept. Pending and missed deliveries are withdrawn: they get the state
     `cancelled` and the `last_error` `event_erased`.
@@ -184,6 +186,8 @@ class EraseSteps:
             return _EraseBatch(
                 (), job.cursor, is_last=False, progress=progress, erased_without_event=erased_count
             )
+        if erase_whole_records(alias, progress, REJECTED_BATCH_SIZE):
+            return _EraseBatch((), job.cursor, is_last=False, progress=progress)
         erased_without_event = erase_from_outboxes(progress)
         if progress.outboxes:
             return _EraseBatch(
@@ -227,7 +231,7 @@ class EraseSteps:
         # The stored key "busy" holds the IDs of the deliveries that are still in flight.
         save_params(tx, job.pk, {**progress.to_params(), "busy": in_flight_ids})
         if batch.is_last:
-            _erase_rejected_records(tx.alias, progress)
+            erase_remaining_records(tx.alias, progress)
         result = BatchResult(
             done=batch.erased_without_event + erased.payload_count,
             skipped=sum(each.is_unreachable for each in batch.rows),
@@ -236,15 +240,6 @@ class EraseSteps:
             result.delay_seconds = POLL_INTERVAL_SECONDS if in_flight_ids else None
             result.error = "" if in_flight_ids else progress.format_error()
         return result
-
-
-def _erase_rejected_records(alias: str, progress: ErasureProgress) -> None:
-    """Clear the bodies of rejected topic records, unless they are known to belong to another tenant."""
-    # `RefusedRecord` is the model for rejected topic records.
-    rows = RefusedRecord.objects.using(alias).filter(refused_at__lte=progress.before)
-    if tenant_id := progress.criteria.get("tenant_id"):
-        rows = rows.filter(Q(subscription__tenant_id=tenant_id) | Q(subscription__tenant_id=None))
-    rows.update(body=b"")
 
 
 def _find_events(

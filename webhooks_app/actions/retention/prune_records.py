@@ -25,6 +25,7 @@ from ...models import (
     Receipt,
     ReceivedEvent,
     RefusedRecord,
+    TopicSubscription,
 )
 from ...models.access import HEALTH_ENTRIES
 from ...pipeline.emitting.quotas import PREFIX
@@ -136,9 +137,20 @@ def prune_handler_runs(run: PruneRun) -> Batches:
 
 
 def prune_rejected_records(run: PruneRun) -> Batches:
-    """Delete the topic records that topic subscriptions rejected before the retention cutoff."""
-    rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
-    yield from _delete_in_batches(run, "refused_records", rows, order_by="refused_at")
+    """Delete the topic records that topic subscriptions rejected before the retention cutoff.
+
+    If a subscription's tenant has a shorter retention period, that period applies.
+    """
+    rows = RefusedRecord.objects.using(run.alias)
+    old = rows.filter(refused_at__lte=run.cutoff(None))
+    yield from _delete_in_batches(run, "refused_records", old, order_by="refused_at")
+    if run.latest_cutoff <= run.cutoff(None):
+        return
+    subscriptions = TopicSubscription.objects.using(run.alias).filter(tenant_id__isnull=False, refused__gt=0)
+    for key, tenant_id in list(subscriptions.values_list("pk", "tenant_id")):
+        if (cutoff := run.cutoff(tenant_id)) > run.cutoff(None):
+            old = rows.filter(subscription=key, refused_at__lte=cutoff)
+            yield from _delete_in_batches(run, "refused_records", old, order_by="refused_at")
 
 
 def prune_buckets(run: PruneRun) -> Batches:

@@ -108,7 +108,7 @@ class Subscription(serializers.Serializer):
     )
     refused = serializers.IntegerField(
         help_text="Records that were rejected because they could not become events. The Django admin lists "
-        "them."
+        "them. They are tried again after each update of the subscription."
     )
     last_event_at = Timestamp(allow_null=True)
     created_at = Timestamp()

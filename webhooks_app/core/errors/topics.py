@@ -4,6 +4,7 @@ Each text says what must be fixed, and by whom.
 """
 
 from collections.abc import Collection
+from enum import StrEnum
 from typing import Final
 
 from .credentials import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
@@ -40,25 +41,49 @@ _FIXES: Final = {
     ),
 }
 
-# The endings of the reasons for rejected records that have their own advice. Stored records contain them.
-NO_EVENT_TYPE: Final = "is missing: the record is not a CloudEvent, and the subscription has no event_type"
-NO_TENANT: Final = "is missing; it is required to identify the tenant"
-DELETED_UNREAD: Final = "were deleted before they were read"
-REJECTION_CAUSES: Final = {
-    NO_EVENT_TYPE: "Set the subscription's event_type, because some records are not CloudEvents.",
-    NO_TENANT: "Check the subscription's tenant_attribute, because some records lack that attribute.",
-    DELETED_UNREAD: "Make the broker keep records for longer, because it deleted some that were unread.",
+
+class RejectionCode(StrEnum):
+    """Why a record was rejected. The values are stored."""
+
+    NO_EVENT_TYPE = "no_event_type"
+    NO_TENANT = "no_tenant"
+    DELETED_UNREAD = "deleted_unread"
+    # The row stands for rejected records that did not fit into the storage quota.
+    OVER_QUOTA = "over_quota"
+    # The broker's message could not be decoded, whatever the subscription's fields are.
+    UNREADABLE = "unreadable"
+    INVALID = "invalid"
+
+
+_DEFAULT_REJECTION_FIX: Final = "Correct the producer or the subscription."
+_REJECTION_FIXES: Final = {
+    RejectionCode.NO_EVENT_TYPE: (
+        "Set the subscription's event_type, because some records are not CloudEvents."
+    ),
+    RejectionCode.NO_TENANT: (
+        "Check the subscription's tenant_attribute, because some records lack that attribute."
+    ),
+    RejectionCode.DELETED_UNREAD: (
+        "Make the broker keep records for longer, because it deleted some that were unread."
+    ),
+    RejectionCode.OVER_QUOTA: (
+        "Pause the subscription until it is corrected, because its rejected records exceed "
+        "TENANT_STORAGE_BYTES."
+    ),
 }
 
 
-def get_rejection_fix(reasons: Collection[str]) -> str:
-    """Return the advice for records that were rejected for these reasons. It never quotes a reason."""
-    fixes = [
-        fix for ending, fix in REJECTION_CAUSES.items() if any(reason.endswith(ending) for reason in reasons)
-    ]
-    if fixes:
+def get_rejection_fix(rejections: Collection[tuple[str | None, bool]]) -> str:
+    """Return the advice for rejected records, given each one's code and whether it is kept whole."""
+    codes = {code for code, _ in rejections}
+    fixes = [fix for code, fix in _REJECTION_FIXES.items() if code in codes] or [_DEFAULT_REJECTION_FIX]
+    can_retry = {is_whole and code != RejectionCode.UNREADABLE for code, is_whole in rejections}
+    if True not in can_retry:
         return " ".join([*fixes, "Then publish the records again."])
-    return "Correct the producer or the subscription, then publish the records again."
+    fixes.append("The stored records are tried again when you change or resume the subscription.")
+    if False in can_retry:
+        fixes.append("Publish the records that remain rejected again.")
+    return " ".join(fixes)
 
 
 def get_topic_fix(error: str) -> str:

@@ -79,7 +79,6 @@ def detect_alerts(
         get_or_add_alert(tenant_id, partner_id, alerts.get_failure_kind(error, state), since).lost += count
     for cause, problem in find_problems(alias, now).items():
         get_or_add_alert(None, None, cause, problem.since or now).failing_at = now
-    # There is no upper bound, because a subscription keeps only its newest rejected records.
     for rejection in find_rejections(alias, failed_after):
         get_or_add_alert(None, None, f"{_REJECTIONS_CAUSE} {rejection.public_id}", rejection.since).lost += 1
     return detected

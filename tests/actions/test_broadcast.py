@@ -369,6 +369,7 @@ def test_listeners_are_called_for_each_event(subscribed):
     seen = []
     on_event(TYPE)(lambda event: seen.append((event.tenant_id, event.webhooks)))
     finished(start())
+    inline.fan_out()
     assert sorted(seen) == [(tenant_id, 1) for tenant_id in TENANTS]
 
 

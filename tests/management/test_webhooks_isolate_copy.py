@@ -18,6 +18,7 @@ from webhooks_app.models import (
     EndpointSecret,
     Event,
     InboundEvent,
+    ListenerCall,
     PipelineLock,
     TopicSubscription,
 )
@@ -44,6 +45,7 @@ def _copy(settings, network):
         updated_at=now,
     )
     DeferredEmail.objects.create(recipients=["a@example.com"], content={}, created_at=now, due_at=now)
+    ListenerCall.objects.create(listener="shop.notify", event_id="evt_1", endpoint_count=1, created_at=now)
     InboundEvent.objects.create(provider="stripe", event_id="1", type="charge.failed")
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [b64encode(b"c" * 32).decode()]}
 
@@ -63,7 +65,7 @@ def test_everything_is_discarded_without_contact_or_failure(monkeypatch, django_
     with django_capture_on_commit_callbacks(execute=True):
         assert confirm().out.startswith(counts)
 
-    for model in (TopicSubscription, DeferredEmail, EndpointSecret):
+    for model in (TopicSubscription, DeferredEmail, EndpointSecret, ListenerCall):
         assert not model.objects.exists()
     assert not Endpoint.objects.filter(deleted_at=None).exists()
     assert InboundEvent.objects.get().state == "ignored"

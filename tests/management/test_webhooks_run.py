@@ -14,12 +14,13 @@ from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import clock, receiver
 from tests.support.pipeline.receiver import reply
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import on_event
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.management.commands.webhooks_run import Command
 from webhooks_app.models import Delivery, Event
 from webhooks_app.notifications import thread as notifications
-from webhooks_app.worker import loop, standalone
+from webhooks_app.worker import listener_calls, loop, standalone
 
 __all__ = ["clock", "receiver"]
 
@@ -162,3 +163,12 @@ def test_check_names_an_unreachable_database(configure, monkeypatch, alias):
         patch.setattr(connections[alias], "ensure_connection", Mock(side_effect=OperationalError))
         with pytest.raises(CommandError, match=f"database {alias}: cannot be reached"):
             call_command("webhooks_run", "--check")
+
+
+def test_single_run_makes_all_listener_calls(monkeypatch):
+    monkeypatch.setattr(listener_calls, "SHUTDOWN_SECONDS", 0.0)
+    calls = []
+    on_event()(lambda event: calls.append(event.event_id))
+    events = emit_for("acme", 200)
+    run_once()
+    assert calls == [event.id for event in events]

@@ -10,7 +10,7 @@ from tests.support.pipeline.receiver import OK
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import on_event, tasks
 from webhooks_app.models import Delivery, Event
-from webhooks_app.worker import loop
+from webhooks_app.worker import listener_calls, loop
 
 pytestmark = committed
 
@@ -30,15 +30,26 @@ def test_queued_listener_calls_run_before_exit(worker: Any, until: Any):
     assert called == [event.id for event in events]
 
 
-def test_calls_left_at_the_deadline_are_logged(worker: Any, until: Any, caplog: Any):
-    started, resume = threading.Event(), threading.Event()
-    on_event()(lambda _: (started.set(), resume.wait(TIMEOUT_SECONDS)))
-    _, *left = emit_for("acme", 3)
-    running = worker()
-    until(started.is_set)
-    until(lambda: not running.drain(0.01) and all(event.id in caplog.text for event in left))
+def test_next_workers_make_the_remaining_calls_once(worker, until, receiver, monkeypatch):
+    monkeypatch.setattr(listener_calls, "SHUTDOWN_SECONDS", 0.0)
+    resume = threading.Event()
+    called = []
+    on_event()(lambda event: (called.append(event.event_id), resume.wait(TIMEOUT_SECONDS)))
+    events = emit_for(EndpointFactory(), 40)
+    first = worker()
+    until(lambda: called and Delivery.objects.filter(state="delivered").count() == 40)
+    first.stop()
+    until(lambda: not first.is_alive)
     resume.set()
-    assert caplog.text.count("shut down before it could call the listener") == 2
+    assert first.drain(TIMEOUT_SECONDS)
+    assert len(called) == 1
+    successors = [loop.Worker(), loop.Worker()]
+    try:
+        until(lambda: len(called) >= 40)
+    finally:
+        for successor in successors:
+            successor.drain(TIMEOUT_SECONDS)
+    assert sorted(called) == sorted(event.id for event in events)
 
 
 def test_draining_worker_blocks_while_it_waits(worker: Any, until: Any, receiver: Any, monkeypatch: Any):

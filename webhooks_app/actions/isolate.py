@@ -24,6 +24,7 @@ from ..models import (
     EndpointSecret,
     InboundEvent,
     Incident,
+    ListenerCall,
     PipelineLock,
     TopicSubscription,
 )
@@ -82,8 +83,9 @@ def preview_isolation(actor: Actor) -> Isolation:
 def isolate_copy(actor: Actor, *, database_name: str) -> Isolation:
     """Delete all endpoints, topic subscriptions and unsent emails, and turn owner emails off permanently.
 
-    Inbound events that wait for their handlers are ignored. Nothing is contacted, and no failure is reported.
-    It is safe to call this function again, which completes an interrupted isolation.
+    Inbound events that wait for their handlers are ignored, and waiting calls of listeners are deleted.
+    Nothing is contacted, and no failure is reported. It is safe to call this function again, which completes
+    an interrupted isolation.
 
     Raises:
         Conflict: The name is wrong, the master keys can decrypt a signing secret, or a worker is running.
@@ -105,7 +107,7 @@ def isolate_copy(actor: Actor, *, database_name: str) -> Isolation:
         # The copy's own endpoints can belong to real tenants, for which OWNER_EMAILS returns real addresses.
         PipelineLock.objects.get_or_create(name=ISOLATED_COPY)
         # `delete_subscription()` would also remove production's consumer from the broker.
-        for model in (TopicSubscription, DeferredEmail, Incident, Alert):
+        for model in (TopicSubscription, DeferredEmail, Incident, Alert, ListenerCall):
             model._default_manager.all().delete()
         _select_pending_inbound_events().update(
             state=InboundEvent.State.IGNORED, next_at=None, claim=None, finished_at=db_now(alias)

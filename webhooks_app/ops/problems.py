@@ -15,7 +15,7 @@ from ..conf import current
 from ..core.monitoring.alerts import ALERT_DELAY, AffectedObject, AlertSection
 from .alerts.cases import track_cases
 from .alerts.channels import admin_url
-from .doctor import environment, flow, inbound_handlers, network, pruning, run_check
+from .doctor import environment, flow, inbound_handlers, listeners, network, pruning, run_check
 from .doctor.deliveries import check_stalls
 from .doctor.finding import Check, Finding, Level
 from .subscriptions import FailingSubscription, find_failing_subscriptions
@@ -29,6 +29,7 @@ PROGRESS_CHECKS: Final[Mapping[str, Check]] = {
     "network": network.check_network,
     "jobs": flow.check_jobs,
     "inbound": flow.check_inbound,
+    "listeners": listeners.check_listeners,
     "pruning": pruning.check_pruning,
 }
 # The name of each check that causes alerts. `Alert.cause` stores the name and the subject of the check's

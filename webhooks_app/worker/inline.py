@@ -78,7 +78,8 @@ def fan_out() -> int:
                 events += result.events
                 if not result.has_more:
                     break
-    listeners.run_queued_calls()
+    for call in listeners.take_calls(alias):
+        call.run()
     return events
 
 

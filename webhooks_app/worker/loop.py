@@ -31,7 +31,7 @@ from ..pipeline.fan_out.entries import has_late_entries
 from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.master_keys import may_take_work
 from ..pipeline.memory import count_extra_bytes
-from ..pipeline.reporting import announce, listeners
+from ..pipeline.reporting import announce
 from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.scheduling.scheduler_state import SchedulerState
 from ..pipeline.scheduling.states import EPOCH, StateLock
@@ -41,6 +41,7 @@ from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
 from . import polling
 from .background import hold_per_process
+from .listener_calls import ListenerThread
 from .process import dedicate_connections, raise_file_limit
 from .recorder import Recorder
 from .schedule import Schedule, SharedTimes
@@ -110,7 +111,7 @@ class Worker:
         self._outbox_outages: dict[str, Recovery] = {}
         self._outage = _create_outage()
         self._stopping = threading.Event()
-        self._listeners = listeners.ListenerThread()
+        self._listeners = ListenerThread()
         self._thread = threading.Thread(target=self._run, name="webhooks-worker", daemon=True)
         self._thread.start()
 
@@ -134,7 +135,7 @@ class Worker:
         self.senders.wake()
 
     def drain(self, seconds: float) -> bool:
-        """Stop claiming, release unsent deliveries, and finish open requests and queued `on_event` calls.
+        """Stop claiming, release unsent deliveries, and finish open requests and started `on_event` calls.
 
         Return whether everything finished within `seconds`.
         """
@@ -286,6 +287,8 @@ class Worker:
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
             run_sweep(self.alias, self._check_keys)
+        if self._listeners.check_for_calls(self.alias) and self._check_keys():
+            self._listeners.wake()
         started_at = time.monotonic()
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
@@ -337,6 +340,8 @@ class Worker:
         self._fan_out_outages[source].record_success()
         if source is not None:
             work.has_lock = result.has_lock
+        if result.has_listener_calls:
+            self._listeners.wake()
         if result.endpoint_ids:
             self.bulk_throttle.record_live_traffic()
         work.has_found_work |= bool(result.events or result.endpoint_ids)

@@ -15,6 +15,7 @@ from ..db.transactions import db_now
 from ..models import InboundEvent
 from ..pipeline import publisher
 from ..pipeline.notifier import NEW_EVENTS
+from ..pipeline.reporting.listeners import has_waiting_calls
 from . import inbound, jobs, loop
 from .background import hold_per_process
 from .listener import Listener
@@ -99,7 +100,7 @@ def _stand_in_for_listeners(listeners: Sequence[Service], stop: threading.Event,
 def run_until_idle(
     should_stop: Callable[[], bool], *, interval: float, extra_services: Sequence[Service] = ()
 ) -> tuple[bool, bool]:
-    """Run jobs, handle inbound events and deliver until nothing is due or `should_stop()` is true.
+    """Run jobs, handlers, deliveries and listeners until nothing is due or `should_stop()` is true.
 
     Topics are not read, because a topic has no end. Return whether nothing was due any longer, and whether
     all work finished during the shutdown.
@@ -113,7 +114,11 @@ def run_until_idle(
     )
     try:
         jobs.run_jobs(stopping=should_stop, sleep=time.sleep)
-        is_idle = _wait_until(_are_handlers_idle, should_stop) and _wait_for_idle_loop(should_stop)
+        is_idle = (
+            _wait_until(_are_handlers_idle, should_stop)
+            and _wait_for_idle_loop(should_stop)
+            and _wait_until(lambda: not has_waiting_calls(settings.DATABASE), should_stop)
+        )
     finally:
         has_finished = supervisor.drain()
     return is_idle, has_finished

@@ -78,7 +78,7 @@ groups:
           description: Run webhooks_doctor to find the cause.
 
       - alert: WebhookWorkStalled
-        expr: webhook_stalled{work=~"deliveries|jobs|inbound|topics"} > 0
+        expr: webhook_stalled{work=~"deliveries|jobs|inbound|listeners|topics"} > 0
         for: 5m
         labels: {severity: page}
         annotations:

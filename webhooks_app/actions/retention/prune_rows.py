@@ -34,6 +34,7 @@ from ...models import (
     PipelineLock,
     Statistic,
 )
+from ...pipeline.reporting.listeners import discard_calls
 from ..deliveries.cancel import BATCH_SIZE, FinalState, build_unleased_filter, finish_pending_batch
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED
@@ -417,6 +418,7 @@ def _delete_events(run: PruneRun, event_pks: list[int]) -> None:
         # A digest and its salt could be used to confirm a guess of the payload.
         public_ids = list(rows.values_list("public_id", flat=True))
         Evidence.objects.using(run.alias).filter(event_id__in=public_ids).update(salt=None)
+        discard_calls(run.alias, public_ids)
         run.counts["events"] += rows.filter(~Exists(_build_deliveries_subquery(run))).delete()[0]
         kept = rows.filter(has_payload())
         deliveries = Delivery.objects.using(run.alias).filter(event__in=kept).values_list("pk", flat=True)

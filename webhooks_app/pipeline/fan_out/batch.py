@@ -96,6 +96,7 @@ class FanOutResult:
         quarantined: entries whose event ID belongs to another event.
         lease: the deliveries claimed in the same transaction.
         planned: the events with their endpoints.
+        has_listener_calls: calls of `on_event` listeners were stored.
         outbox_session: the driver's connection on which the entries were read.
     """
 
@@ -113,6 +114,7 @@ class FanOutResult:
     now: datetime | None = None
     lease: Lease | None = None
     planned: Sequence[PlannedEvent] = ()
+    has_listener_calls: bool = False
     outbox_session: object = None
 
     @property
@@ -130,6 +132,7 @@ class FanOutResult:
         self.endpoint_ids |= other.endpoint_ids
         self.postponed |= other.postponed
         self.has_lock = self.has_lock and other.has_lock
+        self.has_listener_calls |= other.has_listener_calls
         self.now = other.now or self.now
 
 
@@ -189,13 +192,7 @@ def fan_out_as_bulk(tx: Tx, entry_ids: Collection[int], now: datetime) -> None:
     except Exception as error:  # An error in one entry must not block the others.
         logger.warning("A bulk fan-out failed (%s). The workers retry its events.", type(error).__name__)
         return
-
-    def announce() -> None:
-        # The process may have no listener thread, and a long job could overflow the queue of calls.
-        listeners.run_calls(tx.alias, batch.planned)
-        _trace(batch.planned, started_ns)
-
-    transaction.on_commit(announce, using=tx.alias, robust=True)
+    transaction.on_commit(lambda: _trace(batch.planned, started_ns), using=tx.alias, robust=True)
 
 
 def _fan_out_operational(tx: Tx, delivery_counts: Counter[int]) -> FanOutResult:
@@ -295,10 +292,10 @@ def _run_batch(
 
 
 def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns: int) -> None:
-    """Update the outbox and queue the `on_event` calls after a batch has committed.
+    """Update the outbox after a batch has committed.
 
-    A crash at this point loses those calls, but no delivery. The entries of a separate outbox are then read
-    again, and their events are recognized.
+    After a crash at this point, the entries of a separate outbox are read again, and their events are
+    recognized.
     """
     if batch.dispatched and batch.now and alias != outbox_alias:
         now = batch.now
@@ -310,7 +307,6 @@ def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns
     if batch.broadcast_ids:
         _update_entries(outbox_alias, batch, lambda tx: delete_by_id(tx, batch.broadcast_ids))
         publisher.wake(publisher.RUN_JOBS)
-    listeners.queue_calls(outbox_alias, batch.planned)
     _trace(batch.planned, started_ns)
     # This runs after the commit, so that signal receivers cannot delay fan-out or see a rolled-back change.
     for entry in batch.quarantined:
@@ -463,6 +459,7 @@ def _match_and_write(
     events = number_subjects(tx, outbox_alias, events)
     write_events(tx, outbox_alias, events, now)
     result = FanOutResult(events=len(events), planned=events, now=now)
+    result.has_listener_calls = listeners.store_calls(tx, events, now)
     result.dispatched = [each.item.entry.id for each in events if each.finished and each.item.entry]
     if tx.alias == outbox_alias:
         cancelled_ids = [item.entry.id for item in items if item.entry and item.entry.cancelled_at]

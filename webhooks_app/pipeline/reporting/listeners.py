@@ -1,41 +1,53 @@
-"""Call the project's `on_event` functions after each event is fanned out.
+"""Call the project's `on_event` functions, called listeners, after each event is fanned out.
 
-The functions, called listeners, run in their own thread, so they cannot delay or duplicate deliveries. Calls
-are not retried. An error is logged if a call fails or hangs, if the queue is full, or if a call is still
-queued at the shutdown deadline.
+Fan-out stores a `ListenerCall` for each matching listener, in the transaction that creates the deliveries. A
+worker that has the listener deletes the row and then calls it. A call is therefore never repeated, and a
+crash loses only the call in progress. A process without listeners runs none of these statements.
 """
 
 import json
 import logging
-import queue
-import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
-
-from django.db import connections
+from dataclasses import dataclass, replace
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, check_patterns, matches
 from ...core.validation import InvalidValue
-from ...db.deadlines import supervise_connections
-from ...db.switchover import refresh_connections
+from ...db.transactions import Tx, run_transaction
 from ...exceptions import ConfigurationError
-from ...models import OutboxEntry
+from ...models import Delivery, Event, ListenerCall, OutboxEntry
 from ...runtime.callbacks import call_synchronously, get_function_name
-from ...runtime.logs import LogLimiter
-from ...runtime.process import PerProcess
 
 if TYPE_CHECKING:
     from ..fan_out.match import PlannedEvent
 
 logger = logging.getLogger("webhooks_app.listeners")
 
-# The maximum number of calls that can wait for slow listeners.
-MAX_QUEUED_CALLS: Final = 10_000
-# A call that takes longer than this is logged, because all other calls wait for it.
-SLOW_CALL_SECONDS: Final = 60.0
+# A search continues after the previous call, to skip the deleted rows. It starts over after this many calls,
+# because transactions do not commit in the order of their keys.
+CALLS_PER_SCAN: Final = 500
+
+_COLUMN_TYPES: Final = {
+    "listener": "text",
+    "event_id": "text",
+    "endpoint_count": "int",
+    "created_at": "timestamptz",
+}
+_TAKE_CALL: Final = """
+    DELETE FROM webhooks_app_listenercall
+    WHERE id = (
+        SELECT id
+        FROM webhooks_app_listenercall
+        WHERE id > %(after)s
+            AND listener IN %(names)s
+        ORDER BY id
+        LIMIT 1
+        {lock}
+    )
+    RETURNING id, listener, event_id, endpoint_count
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +77,37 @@ class FannedOut:
 
 Listener: TypeAlias = Callable[[FannedOut], object]
 L = TypeVar("L", bound=Listener)
-_listeners: list[tuple[list[str], Listener]] = []
+
+
+class _Registration(NamedTuple):
+    """A listener, and the name that identifies it in every process."""
+
+    name: str
+    patterns: Sequence[str]
+    function: Listener
+
+    def matches(self, event_type: str) -> bool:
+        return any(matches(pattern, event_type) for pattern in self.patterns)
+
+
+class Call(NamedTuple):
+    """A call that this process has taken, and must make."""
+
+    listener: _Registration
+    event: FannedOut
+
+    def run(self) -> None:
+        """Call the listener, and log its exception."""
+        try:
+            call_synchronously(self.listener.function, self.event)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # This includes SystemExit, which would end the shared thread.
+            message = "notifier_handoff_failed: event %s of tenant %s: %s"
+            logger.exception(message, self.event.event_id, self.event.tenant_id, type(error).__name__)
+
+
+_listeners: list[_Registration] = []
 
 
 def on_event(*patterns: str) -> Callable[[L], L]:
@@ -86,7 +128,11 @@ def on_event(*patterns: str) -> Callable[[L], L]:
         raise ConfigurationError(f"on_event: {error}") from None
 
     def register(function: L) -> L:
-        _listeners.append((type_patterns, function))
+        name = get_function_name(function)
+        # Lambdas, and the functions that one factory returns, have the same path.
+        if count := sum(listener.name.partition("#")[0] == name for listener in _listeners):
+            name = f"{name}#{count + 1}"
+        _listeners.append(_Registration(name, type_patterns, function))
         return function
 
     return register
@@ -94,136 +140,87 @@ def on_event(*patterns: str) -> Callable[[L], L]:
 
 def has_listener(event_type: str) -> bool:
     """Return whether an `on_event()` function is registered for an event type."""
-    return any(matches(pattern, event_type) for patterns, _ in _listeners for pattern in patterns)
+    return any(listener.matches(event_type) for listener in _listeners)
 
 
-# The queued calls. An item of None only wakes the thread.
-_waiting: PerProcess[queue.Queue[tuple[Listener, FannedOut] | None]] = PerProcess(
-    lambda: queue.Queue(MAX_QUEUED_CALLS)
-)
+def list_listener_names() -> list[str]:
+    """Return the names of this process's listeners."""
+    return [listener.name for listener in _listeners]
 
 
-class ListenerThread:
-    """The thread that calls listeners in a worker process."""
+def store_calls(tx: Tx, events: Sequence["PlannedEvent"], now: datetime) -> bool:
+    """Store the calls for events whose fan-out ends in this batch, and return whether there are any.
 
-    def __init__(self) -> None:
-        self._stopping = False
-        # The call in progress, and when it started on the monotonic clock.
-        self._running: tuple[Listener, FannedOut, float] | None = None
-        self._log_limiter = LogLimiter()
-        self._thread = threading.Thread(target=self._run, name="webhooks-listeners", daemon=True)
-        self._thread.start()
+    Call this before the batch's deliveries are written.
+    """
+    rows = []
+    for event in events if _listeners else ():
+        entry = event.item.entry
+        if entry is None or not event.finished:
+            continue
+        if names := [listener.name for listener in _listeners if listener.matches(entry.type)]:
+            endpoint_count = len(event.endpoint_ids)
+            if event.item.key is not None:  # Earlier batches have created some of the deliveries.
+                endpoint_count += Delivery.objects.using(tx.alias).filter(event_id=event.item.key).count()
+            rows += [(name, entry.event_id, endpoint_count, now) for name in names]
+    if rows:
+        tx.insert("webhooks_app_listenercall", _COLUMN_TYPES, rows)
+    return bool(rows)
 
-    def log_slow_call(self) -> None:
-        """Log the call in progress if it seems to hang, at most once a minute. Another thread calls this."""
-        if (running := self._running) is None:
+
+def has_waiting_calls(alias: str) -> bool:
+    """Return whether calls are waiting for this process's listeners."""
+    names = list_listener_names()
+    return bool(names) and ListenerCall.objects.using(alias).filter(listener__in=names).exists()
+
+
+def take_calls(alias: str, stopping: Callable[[], bool] = lambda: False) -> Iterator[Call]:
+    """Remove and yield the calls of this process's listeners one at a time, oldest first."""
+    after = 0
+    scanned_count = 0
+    while _listeners and not stopping():
+        key, call = run_transaction(alias, partial(_take_call, after=after))
+        if key is None and not after:
             return
-        listener, event, started_at = running
-        seconds = time.monotonic() - started_at
-        if seconds > SLOW_CALL_SECONDS and self._log_limiter.allow():
-            message = "The listener %s has run for %.0f s for event %s. Calls that wait for it: %s."
-            logger.error(
-                message, get_function_name(listener), seconds, event.event_id, _waiting.get().qsize()
-            )
-
-    def stop(self) -> None:
-        """Let the thread exit when the queue is empty."""
-        self._stopping = True
-        with suppress(queue.Full):
-            _waiting.get().put_nowait(None)
-
-    def join(self, seconds: float) -> bool:
-        """Wait for the queued calls and return whether all of them finished.
-
-        Calls that are still queued after `seconds` are logged and discarded.
-        """
-        self._thread.join(seconds)
-        if not self._thread.is_alive():
-            return True
-        for _, event in _take_queued():
-            _log_failure(event, "the worker shut down before it could call the listener")
-        return False
-
-    def _run(self) -> None:
-        supervise_connections()
-        calls = _waiting.get()
-        while not (self._stopping and calls.empty()):
-            with suppress(queue.Empty):
-                # `stop()` queues None to wake this thread. If another thread takes that item first, the
-                # timeout ends the wait instead.
-                if call := calls.get(timeout=1):
-                    self._running = (*call, time.monotonic())
-                    _call(*call)
-                    self._running = None
-            if calls.empty():
-                connections.close_all()
-            else:
-                refresh_connections()
+        scanned_count += 1
+        after = key if key is not None and scanned_count % CALLS_PER_SCAN else 0
+        if call is not None:
+            yield call
 
 
-def run_queued_calls() -> None:
-    """Make all queued calls in the current thread."""
-    for call in _take_queued():
-        _call(*call)
+def _take_call(tx: Tx, *, after: int) -> tuple[int | None, Call | None]:
+    """Delete the next row, if there is one. Return its key, and its call unless the event rules that out."""
+    listeners = {listener.name: listener for listener in _listeners}
+    statement = _TAKE_CALL.format(lock=replace(tx, skip_locked=True).lock_clause)
+    rows = list(tx.query(statement, {"after": after, "names": list(listeners)}))
+    if not rows:
+        return None, None
+    [(key, name, event_id, endpoint_count)] = rows
+    event = _load_event(tx.alias, event_id, endpoint_count)
+    return key, None if event is None else Call(listeners[name], event)
 
 
-def _take_queued() -> Iterator[tuple[Listener, FannedOut]]:
-    with suppress(queue.Empty):
-        while True:
-            if call := _waiting.get().get_nowait():
-                yield call
+def _load_event(alias: str, event_id: str, endpoint_count: int) -> FannedOut | None:
+    """Return the argument for a listener, or None if the event has been withdrawn, erased or pruned."""
+    event = Event.objects.using(alias).filter(public_id=event_id, erased_at=None).first()
+    if event is None or event.outbox_alias is None or event.outbox_id is None:
+        return None
+    if event.cancelled_at and not event.deliver_at:
+        return None
+    return FannedOut(
+        event_id=event_id,
+        type=event.type,
+        tenant_id=event.tenant_id,
+        identity_id=event.identity_id,
+        subject=event.subject,
+        environment=event.environment,
+        webhooks=endpoint_count,
+        _outbox_location=(event.outbox_alias, event.outbox_id),
+    )
 
 
-def _call(listener: Listener, event: FannedOut) -> None:
-    try:
-        call_synchronously(listener, event)
-    except KeyboardInterrupt:
-        raise
-    except BaseException as error:  # This includes SystemExit, which would end the shared thread.
-        _log_failure(event, type(error).__name__, error)
-
-
-def queue_calls(outbox_alias: str, events: Sequence["PlannedEvent"]) -> None:
-    """Queue the listener calls for events whose fan-out has committed. This never blocks or raises."""
-    for call in _build_calls(outbox_alias, events):
-        _put(*call)
-
-
-def run_calls(outbox_alias: str, events: Sequence["PlannedEvent"]) -> None:
-    """Call the listeners in the current thread, for events whose fan-out has committed."""
-    for call in _build_calls(outbox_alias, events):
-        _call(*call)
-
-
-def _build_calls(outbox_alias: str, events: Sequence["PlannedEvent"]) -> Iterator[tuple[Listener, FannedOut]]:
-    for each in events if _listeners else ():
-        entry = each.item.entry
-        if entry is None or not each.finished:
-            continue
-        if entry.cancelled_at and not entry.deliver_at:  # The event was withdrawn.
-            continue
-        event = FannedOut(
-            event_id=entry.event_id,
-            type=entry.type,
-            tenant_id=entry.tenant_id,
-            identity_id=entry.identity_id,
-            subject=entry.subject,
-            environment=entry.environment,
-            webhooks=len(each.endpoint_ids),
-            _outbox_location=(outbox_alias, entry.id),
-        )
-        for patterns, listener in _listeners:
-            if any(matches(pattern, entry.type) for pattern in patterns):
-                yield listener, event
-
-
-def _put(listener: Listener, event: FannedOut) -> None:
-    try:
-        _waiting.get().put_nowait((listener, event))
-    except queue.Full:
-        _log_failure(event, "the listener queue is full")
-
-
-def _log_failure(event: FannedOut, reason: str, error: BaseException | None = None) -> None:
-    message = "notifier_handoff_failed: event %s of tenant %s: %s"
-    logger.error(message, event.event_id, event.tenant_id, reason, exc_info=error)
+def discard_calls(alias: str, event_ids: Sequence[str]) -> None:
+    """Delete and log the calls that are still waiting when their events are pruned."""
+    count, _ = ListenerCall.objects.using(alias).filter(event_id__in=event_ids).delete()
+    if count:
+        logger.error("notifier_handoff_failed: %d calls waited until their events were pruned", count)

@@ -128,6 +128,10 @@ def test_migrations_keep_every_stored_value(upgrade):
     assert all(upgrade.before[table] for table in ("attempt", "auditentry", "delivery", "job", "outboxentry"))
     for table, rows in upgrade.before.items():
         for row in rows:
+            is_stall = table == "pipelinelock" and row["name"].startswith("unread:")
+            if is_stall and upgrade.mode != "rolled-back":
+                assert upgrade.after["topicsubscription"][0]["unread_since"]
+                continue
             values = {name: row[name] for name in row if (table, name) not in DROPPED_COLUMNS}
             assert any(values.items() <= kept.items() for kept in upgrade.after[table]), (table, row)
 

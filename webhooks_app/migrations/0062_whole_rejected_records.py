@@ -41,6 +41,17 @@ def move_stalls(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         locks.filter(name=name).delete()
 
 
+def restore_stalls(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    model = apps.get_model("webhooks_app", "TopicSubscription")
+    alias = schema_editor.connection.alias
+    if not router.allow_migrate_model(alias, model):
+        return
+    locks = apps.get_model("webhooks_app", "PipelineLock").objects.using(alias)
+    stalled = model.objects.using(alias).filter(unread_since__isnull=False)
+    for public_id, since in list(stalled.values_list("public_id", "unread_since")):
+        locks.get_or_create(name=STALL_PREFIX + public_id, defaults={"value": int(since.timestamp())})
+
+
 class Migration(migrations.Migration):
     atomic = False
 
@@ -73,7 +84,5 @@ class Migration(migrations.Migration):
             model_name="topicsubscription", name="retried_until", field=models.BigIntegerField(null=True)
         ),
         migrations.RunPython(set_codes, migrations.RunPython.noop, hints={"model_name": "refusedrecord"}),
-        migrations.RunPython(
-            move_stalls, migrations.RunPython.noop, hints={"model_name": "topicsubscription"}
-        ),
+        migrations.RunPython(move_stalls, restore_stalls, hints={"model_name": "topicsubscription"}),
     ]

@@ -15,12 +15,17 @@ from django.db import transaction
 from tests.conformance.consumer import Consumer
 from tests.support.actions.builders import make_endpoint
 from tests.support.api.fixtures import api, tenants
+from tests.support.brokers.reading import OPERATOR, event, written
 from tests.support.pipeline.driving import committed, committed_in_both, in_threads, run_pipeline
 from tests.support.pipeline.fixtures import Clock
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import connect_model, events
 from webhooks_app.exceptions import InvalidEvent
-from webhooks_app.models import Event, OutboxEntry, Tenant
+from webhooks_app.models import Event, OutboxEntry, RefusedRecord, Tenant
+from webhooks_app.topics.base import Record
+from webhooks_app.topics.claims import claim_subscription
+from webhooks_app.topics.store import store_records
+from webhooks_app.topics.subscriptions import create_subscription
 
 __all__ = ["api", "tenants"]
 
@@ -187,3 +192,13 @@ def test_idempotency_key_detects_another_body_for_30_days(api: Any, clock: Clock
     call_command("webhooks_prune", stdout=StringIO())
     assert client.post("/events", EVENT, **KEY)["Idempotency-Replayed"] == "true"
     assert client.post("/events", {**EVENT, "event_id": "2"}, **KEY).json()["code"] == "idempotency_conflict"
+
+
+def test_topic_record_of_another_type_is_rejected_alone(db: None, product: Any):
+    product(DEV_RECEIVERS=True, TOPIC_SOURCES=["nats"])
+    create_subscription(OPERATOR, url="nats://localhost/orders")
+    bodies = [event(1), event(1), event(1, type="order.shipped"), event(2)]
+    records = [Record(str(number), body) for number, body in enumerate(bodies)]
+    assert store_records("default", claim_subscription("default"), records) == [2]
+    assert written() == [1, 2]
+    assert "another type" in RefusedRecord.objects.get().reason

@@ -86,6 +86,7 @@ def test_lasting_failure_is_reported_until_it_is_repaired(watch, admin_client, e
     (finding,) = find_problems()
     assert finding.level is Level.WARNING
     page = admin_client.get("/admin/webhooks_app/").text
+    assert "inboundevent/?state=failing" in page
     for text in (alert, f"{finding.message} {finding.fix}", page):
         assert f"1 from stripe with {error}" in text
         assert f"such as event {event.pk}" in text

@@ -35,6 +35,7 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
         "may_read_responses": may_read_responses(staff_actor(context["request"])),
         "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
+        "may_see_inbound": context["request"].user.has_perm("webhooks_app.view_inboundevent"),
         "repair_links": list_repair_links(site, context["request"]),
         "tables": _get_changelist_links(site, context["request"]),
     }

@@ -158,6 +158,17 @@ def test_outdated_worker_leaves_a_backlog_to_a_slow_current_one(outdated, clock)
     assert waiting.filter(attempts=0, error="handler_missing").count() == PAGE_SIZE
 
 
+def test_busy_worker_does_not_wait_for_itself_if_its_handler_lacks_a_type(clock):
+    webhook_handler("stripe")(print)
+    receive("stripe")
+    forget_handlers()
+    webhook_handler("stripe", "other")(print)
+    clock.advance(seconds=HANDOVER_TIME.total_seconds() + 1)
+    extend_claims("default", [])
+    work(4)
+    assert get_outcomes() == {("pending", "handler_missing")}
+
+
 def test_event_is_ignored_if_the_web_process_only_has_other_handlers(caplog):
     webhook_handler("stripe", "customer.deleted")(print)
     webhook_handler("github")(print)

@@ -5,8 +5,8 @@ import json
 import logging
 import math
 import re
-from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from fnmatch import fnmatchcase
@@ -84,6 +84,10 @@ class _Registration:
     types: tuple[str, ...]
     handler: Handler
 
+    @property
+    def path(self) -> str:
+        return get_function_name(self.handler)[-MAX_NAME_LENGTH:]
+
     def matches(self, provider: str, event_type: str, headers: Mapping[str, str]) -> bool:
         if self.provider != provider:
             return False
@@ -155,22 +159,22 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
 
 def match_handlers(provider: str, event_type: str, headers: Mapping[str, str]) -> dict[str, Handler]:
     """Return this process's handlers for an event by name, in the order of their registration."""
-    return _name_handlers(entry for entry in _entries if entry.matches(provider, event_type, headers))
-
-
-def list_handler_names() -> list[str]:
-    """Return every name that `match_handlers()` can return in this process."""
-    return list(_name_handlers(_entries))
-
-
-def _name_handlers(entries: Iterable[_Registration]) -> dict[str, Handler]:
     handlers: dict[str, Handler] = {}
     counts: Counter[str] = Counter()
-    for entry in entries:
-        path = get_function_name(entry.handler)[-MAX_NAME_LENGTH:]
-        counts[path] += 1  # Lambdas and closures can share a path.
-        handlers[path if counts[path] == 1 else f"{path}#{counts[path]}"] = entry.handler
+    for entry in _entries:
+        if entry.matches(provider, event_type, headers):
+            path = entry.path
+            counts[path] += 1  # Lambdas and closures can share a path.
+            handlers[path if counts[path] == 1 else f"{path}#{counts[path]}"] = entry.handler
     return handlers
+
+
+def describe_handlers() -> dict[str, str]:
+    """Return a text for each handler's path, which changes with the events that it is registered for."""
+    descriptions: defaultdict[str, str] = defaultdict(str)
+    for entry in _entries:
+        descriptions[entry.path] += f"{entry.provider} {' '.join(entry.types)}\n"
+    return dict(descriptions)
 
 
 def warn_about_similar_types(provider: str, event_type: str, headers: Mapping[str, str]) -> None:

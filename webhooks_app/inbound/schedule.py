@@ -12,7 +12,7 @@ from ..core.retries.retry import backoff, get_retry_delay
 from ..db.locks import HANDLER_PREFIX, INBOUND_PROGRESS
 from ..models import InboundEvent, PipelineLock
 from ..models.inbound import HANDLER_MISSING
-from .handlers import list_handler_names
+from .handlers import describe_handlers
 
 State = InboundEvent.State
 
@@ -51,18 +51,28 @@ def record_progress(alias: str, now: datetime) -> None:
 
 def announce_handlers(alias: str, now: datetime) -> None:
     """Record that this worker has its handlers, so that others leave their events to it while it is busy."""
-    _store_time(alias, [_build_row_name(name) for name in list_handler_names()], now)
+    _store_time(alias, _list_own_announcements(), now)
 
 
 def are_announced(alias: str, handler_names: Collection[str], now: datetime) -> bool:
-    """Return whether a busy worker has recently announced each of the handlers."""
+    """Return whether a busy worker has recently announced each of the handlers that this one lacks.
+
+    This worker can have a handler of the same name for other types, so its own kind of row does not count.
+    """
     since = int((now - ANNOUNCEMENT_LIFETIME).timestamp())
-    names = {_build_row_name(name) for name in handler_names}
-    return PipelineLock.objects.using(alias).filter(name__in=names, value__gte=since).count() == len(names)
+    rows = PipelineLock.objects.using(alias).filter(name__startswith=HANDLER_PREFIX, value__gte=since)
+    others = set(rows.values_list("name", flat=True)) - _list_own_announcements()
+    announced = {name.removeprefix(HANDLER_PREFIX).partition(":")[0] for name in others}
+    return all(_digest(name.partition("#")[0]) in announced for name in handler_names)
 
 
-def _build_row_name(handler_name: str) -> str:
-    return HANDLER_PREFIX + sha256(handler_name.encode()).hexdigest()
+def _list_own_announcements() -> set[str]:
+    handlers = describe_handlers()
+    return {f"{HANDLER_PREFIX}{_digest(path)}:{_digest(events)}" for path, events in handlers.items()}
+
+
+def _digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:32]
 
 
 def _store_time(alias: str, names: Collection[str], now: datetime) -> None:

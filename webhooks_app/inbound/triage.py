@@ -29,8 +29,8 @@ MAX_CANDIDATES: Final = 50
 # The number of events that it reads if some of them have no handler.
 PAGE_SIZE: Final = 250
 # A worker that lacks one of an event's handlers leaves the event to the other workers for this long after it
-# has become due. An idle worker polls at least twice in this period.
-HANDOVER_TIME = timedelta(seconds=30)
+# has become due. An idle worker polls within this period.
+HANDOVER_TIME = timedelta(seconds=20)
 _log_limiter = LogLimiter()
 
 

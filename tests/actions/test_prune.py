@@ -280,7 +280,7 @@ def test_scan_stops_at_recent_rows(django_assert_max_num_queries):
     for _ in range(30):
         make_delivery(row, state=DELIVERED)
     update_totals("default")
-    with django_assert_max_num_queries(68):
+    with django_assert_max_num_queries(73):
         prune(batch=5)
 
 

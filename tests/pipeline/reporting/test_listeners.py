@@ -97,7 +97,7 @@ def fan_out_without_calls() -> None:
         pass
 
 
-def test_burst_loses_no_call():
+def test_listeners_with_the_same_path_are_each_called_once_in_order():
     calls = []
     for number in range(3):
         on_event()(lambda event, number=number: calls.append((event.event_id, number)))

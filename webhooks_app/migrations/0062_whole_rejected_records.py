@@ -12,6 +12,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from ._concurrently import AddField, AddIndex
 
+BATCH_SIZE = 500
 CODES_BY_ENDING = {
     "is missing: the record is not a CloudEvent, and the subscription has no event_type": "no_event_type",
     "is missing; it is required to identify the tenant": "no_tenant",
@@ -25,8 +26,11 @@ def set_codes(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     alias = schema_editor.connection.alias
     if not router.allow_migrate_model(alias, model):
         return
+    records = model.objects.using(alias)
     for ending, code in CODES_BY_ENDING.items():
-        model.objects.using(alias).filter(code=None, reason__endswith=ending).update(code=code)
+        keys = list(records.filter(code=None, reason__endswith=ending).values_list("pk", flat=True))
+        for start in range(0, len(keys), BATCH_SIZE):
+            records.filter(pk__in=keys[start : start + BATCH_SIZE]).update(code=code)
 
 
 def move_stalls(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:

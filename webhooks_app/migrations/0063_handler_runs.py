@@ -7,6 +7,8 @@ from django.db.models.fields.json import KeyTextTransform
 
 from ._concurrently import AddField, AddIndex, CreateModel
 
+BATCH_SIZE = 500
+
 
 def copy_handler_marks(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     """The prefix `&&` of a stored query string says that some process has had a handler for the event."""
@@ -16,7 +18,10 @@ def copy_handler_marks(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> N
         return
     unfinished = model.objects.using(alias).filter(state__in=["pending", "failed"], handlers__isnull=True)
     marked = unfinished.alias(query=KeyTextTransform(":query", "headers")).filter(query__startswith="&&")
-    marked.update(handlers=[""])
+    keys = list(marked.values_list("pk", flat=True))
+    for start in range(0, len(keys), BATCH_SIZE):
+        # The empty name stands for any handler.
+        unfinished.filter(pk__in=keys[start : start + BATCH_SIZE]).update(handlers=[""])
 
 
 class Migration(migrations.Migration):

@@ -20,7 +20,6 @@ __all__ = [
     "connect_model",
     "create_endpoint",
     "create_portal_link",
-    "defer_model_events",
     "emit",
     "emit_many",
     "emit_model_events",
@@ -44,7 +43,6 @@ if TYPE_CHECKING:
     from .broadcasts import BroadcastRef, broadcast
     from .connect import connect_model
     from .connect.bulk import emit_model_events
-    from .connect.changes import defer_model_events
     from .connect.django_webhook import connect_django_webhook_models
     from .connect.suppression import suppress_model_events
     from .core.secrets.references import SecretReference
@@ -73,7 +71,6 @@ _MODULE_BY_NAME = {
     "connect_model": "connect",
     "create_endpoint": "endpoints",
     "create_portal_link": "portal_links",
-    "defer_model_events": "connect.changes",
     "emit": "events",
     "emit_many": "events",
     "emit_model_events": "connect.bulk",

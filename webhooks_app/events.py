@@ -6,6 +6,7 @@ from that table and send them. A draft is an event that has been validated but n
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import cache
 from inspect import signature
@@ -39,6 +40,8 @@ Owner = tuple[str, str | int | UUID] | Model
 _MAX_DATETIME = datetime.max.replace(tzinfo=UTC)
 # Functions that write the waiting events of a database. `connect` adds one, and cannot be imported here.
 before_emit: set[Callable[[str], None]] = set()
+# The database of a connected save in progress. Its signal receivers can emit without a transaction.
+saving_database: ContextVar[str | None] = ContextVar("webhooks_saving_database", default=None)
 
 
 def emit(
@@ -218,7 +221,7 @@ def cancel_event(
 
 
 def write_waiting_events(alias: str) -> None:
-    """Write the model events that DEFER_MODEL_EVENTS has held back on a database."""
+    """Write the model events that wait for the end of the transaction of a database."""
     for write in before_emit:
         write(alias)
 
@@ -288,11 +291,16 @@ def get_outbox_alias(using: str | None) -> str:
     return alias
 
 
+def requires_transaction(alias: str) -> bool:
+    """Return whether an event may only be emitted inside a transaction of the caller."""
+    return current().REQUIRE_ATOMIC and saving_database.get() != alias
+
+
 @contextmanager
 def join_transaction(alias: str, function_name: str) -> Iterator[None]:
     """Run the block in the caller's transaction, or in a new one if REQUIRE_ATOMIC allows that."""
     is_atomic = connections[alias].in_atomic_block
-    if current().REQUIRE_ATOMIC and not is_atomic:
+    if requires_transaction(alias) and not is_atomic:
         argument = "" if alias == DEFAULT_DB_ALIAS else f'using="{alias}"'
         alternative = "use aemit() or " if function_name == "emit" else ""
         raise OutboxError(

@@ -26,11 +26,8 @@ def connected_saves(run: Run) -> Iterator[Result]:
     with run.stage():
         _connect()
         metrics = _alternate_saves(run.size(1_500, 400))
-        targets = []
-        if defer := getattr(webhooks_app, "defer_model_events", None):
-            metrics |= _compare_child_counts(defer, run.size(3, 1))
-            targets.append(at_most("deferred_1000_to_100_ratio", 12))
-    yield Result("model_events", metrics, tuple(targets))
+        metrics |= _compare_child_counts(run.size(3, 1))
+    yield Result("model_events", metrics, (at_most("lines_1000_to_100_ratio", 12),))
 
 
 def _connect() -> None:
@@ -71,16 +68,15 @@ def _alternate_saves(rounds: int) -> dict[str, Any]:
     }
 
 
-def _compare_child_counts(defer: Any, rounds: int) -> dict[str, Any]:
+def _compare_child_counts(rounds: int) -> dict[str, Any]:
     def fill_cart(count: int) -> None:
-        with defer():
-            cart = Cart.objects.create()
-            for number in range(count):
-                cart.lines.create(number=number)
+        cart = Cart.objects.create()
+        for number in range(count):
+            cart.lines.create(number=number)
 
-    fill_cart(WARM_UP)
+    _measure(partial(fill_cart, WARM_UP))
     pairs = [[_measure(partial(fill_cart, count)) for count in (100, 1_000)] for _ in range(rounds)]
     return {
-        "deferred_1000_cpu_ms": round(median(large for _, large in pairs) * 1e3),
-        "deferred_1000_to_100_ratio": round(median(large / small for small, large in pairs), 1),
+        "lines_1000_cpu_ms": round(median(large for _, large in pairs) * 1e3),
+        "lines_1000_to_100_ratio": round(median(large / small for small, large in pairs), 1),
     }

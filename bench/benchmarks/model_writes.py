@@ -14,13 +14,11 @@ from rest_framework import serializers
 import webhooks_app
 from bench.benchmarks import Run
 from bench.models import Item, Label, PlainItem, PlainPurchase, Purchase
-from bench.results import Result, at_most
+from bench.results import Result, Target, at_most
 from bench.usage import resident_mb
-from webhooks_app.conf import Settings
 
-VARIANTS = ["unconnected", "by_hand", "default"]
-if hasattr(Settings, "DEFER_MODEL_EVENTS"):  # Earlier revisions reject this setting.
-    VARIANTS.append("deferred")
+VARIANTS = ["unconnected", "by_hand", "connected"]
+_Operation = Callable[[Any, list[Any]], Any]
 
 
 class _ItemSerializer(serializers.ModelSerializer):
@@ -44,31 +42,38 @@ class _Cost(NamedTuple):
 
 
 def order_writes(run: Run) -> Iterator[Result]:
-    """Create an order with its lines, save each of its lines, and delete them in one call."""
+    """Create, save and delete an order with many lines, and save one with a few."""
     count = run.size(500, 50)
-    with run.stage():
+    rounds = run.size(5, 2)
+    with run.stage(), _configure():
         _connect()
-        for name, operation in {"create": _create, "save": _save_lines, "delete": _delete_lines}.items():
-            rounds = [
-                {variant: _measure_variant(variant, operation, count) for variant in VARIANTS}
-                for _ in range(run.size(5, 2))
-            ]
-            metrics: dict[str, Any] = {"lines": count}
-            for variant in VARIANTS:
-                for metric in _Cost._fields:
-                    values = [getattr(costs[variant], metric) for costs in rounds]
-                    metrics[f"{variant}_{metric}"] = round(median(values), 1)
-                ratios = [costs[variant].cpu_ms / costs["by_hand"].cpu_ms for costs in rounds]
-                metrics[f"{variant}_cpu_ratio"] = round(median(ratios), 2)
-            has_target = name == "create" and "deferred" in VARIANTS
-            targets = (at_most("deferred_cpu_ratio", 1.5),) if has_target else ()
-            yield Result(f"model_writes_{name}", metrics, targets)
+        yield _compare("create", _create, count, rounds, at_most("connected_cpu_ratio", 1.5))
+        yield _compare("save", _save_lines, count, rounds)
+        yield _compare("delete", _delete_lines, count, rounds)
+        targets = (at_most("connected_queries", 20), at_most("connected_cpu_ratio", 6))
+        yield _compare("delete_order", _delete_order, count, rounds, *targets)
+        yield _compare("save_order", _save_order, 3, 40 * rounds, at_most("connected_cpu_ratio", 2))
+
+
+def _compare(name: str, operation: _Operation, count: int, round_count: int, *targets: Target) -> Result:
+    rounds = [
+        {variant: _measure_variant(variant, operation, count) for variant in VARIANTS}
+        for _ in range(round_count)
+    ]
+    metrics: dict[str, Any] = {"lines": count}
+    for variant in VARIANTS:
+        for metric in _Cost._fields:
+            values = [getattr(costs[variant], metric) for costs in rounds]
+            metrics[f"{variant}_{metric}"] = round(median(values), 1)
+        ratios = [costs[variant].cpu_ms / costs["by_hand"].cpu_ms for costs in rounds]
+        metrics[f"{variant}_cpu_ratio"] = round(median(ratios), 2)
+    return Result(f"model_writes_{name}", metrics, targets)
 
 
 def import_rows(run: Run) -> Iterator[Result]:
-    """Create many small rows in one transaction with DEFER_MODEL_EVENTS, and ten times as many."""
+    """Create many small rows in one transaction, and ten times as many."""
     count = run.size(100_000, 1_000)
-    with run.stage(), _configure("deferred"):
+    with run.stage(), _configure():
         webhooks_app.connect_model(Label, events={"created": "label.created"}, serializer=_serialize_label)
         _import(100)
         small_seconds, _ = _import(count // 10)
@@ -86,7 +91,7 @@ def import_rows(run: Run) -> Iterator[Result]:
 def _connect() -> None:
     webhooks_app.connect_model(
         Purchase,
-        events={"created": "order.created", "updated": "order.updated"},
+        events={"created": "order.created", "updated": "order.updated", "deleted": "order.deleted"},
         serializer=_PurchaseSerializer,
         related=["lines"],
         tenant="account",
@@ -98,9 +103,8 @@ def _serialize_label(label: Label) -> dict[str, Any]:
     return {"id": label.pk, "name": label.name}
 
 
-def _configure(variant: str) -> override_settings:
-    deferral = {"DEFER_MODEL_EVENTS": True} if variant == "deferred" else {}
-    return override_settings(WEBHOOKS={**settings.WEBHOOKS, "QUEUE": "poll", **deferral})
+def _configure() -> override_settings:
+    return override_settings(WEBHOOKS={**settings.WEBHOOKS, "QUEUE": "poll"})
 
 
 def _create(template: Any, lines: list[Any]) -> Any:
@@ -122,21 +126,35 @@ def _delete_lines(order: Any, _: list[Any]) -> Any:
     return order
 
 
-def _measure_variant(variant: str, operation: Callable[[Any, list[Any]], Any], count: int) -> _Cost:
-    is_connected = variant in ("default", "deferred")
+def _save_order(order: Any, _: list[Any]) -> Any:
+    order.status = "paid"
+    order.save()
+    return order
+
+
+def _delete_order(order: Any, _: list[Any]) -> None:
+    order.delete()
+
+
+def _measure_variant(variant: str, operation: _Operation, count: int) -> _Cost:
+    is_connected = variant == "connected"
     order_model: Any = Purchase if is_connected else PlainPurchase
     line_model: Any = Item if is_connected else PlainItem
     (order,) = order_model.objects.bulk_create([order_model()])
     lines = line_model.objects.bulk_create(line_model(order=order, sku=f"SKU-{n}") for n in range(count))
 
     def write() -> None:
+        if variant == "by_hand" and operation is _delete_order:
+            _emit_by_hand(order)
         written = operation(order, lines)
-        if variant == "by_hand":
-            data = _PurchaseSerializer(written).data
-            webhooks_app.emit("order.updated", data, tenant=written.account, owner=written)
+        if variant == "by_hand" and written is not None:
+            _emit_by_hand(written)
 
-    with _configure(variant):
-        return _measure(write)
+    return _measure(write)
+
+
+def _emit_by_hand(order: Any) -> None:
+    webhooks_app.emit("order.updated", _PurchaseSerializer(order).data, tenant=order.account, owner=order)
 
 
 def _measure(write: Callable[[], None]) -> _Cost:

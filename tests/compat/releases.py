@@ -26,6 +26,8 @@ RELEASES = {
 }
 # The release that the working tree is compared with, and that it can be rolled back to.
 PREVIOUS_RELEASE = list(RELEASES)[-1]
+# The settings with which a release emits one model event for each row and transaction.
+MODEL_EVENT_SETTINGS = {"0.14.0": {"DEFER_MODEL_EVENTS": True}}
 
 
 def extract_release(version: str, directory: Path) -> None:

@@ -25,6 +25,9 @@ ACCEPTED: dict[str, list[str]] = {
         "webhooks_app.exceptions.* lost: attribute told",
         "webhooks_app.inbound.InboundWebhook.__init__ lost: id=''",
         "webhooks_app.testing.CapturedEvents.note was removed",
+        "webhooks_app.defer_model_events was removed",
+        "webhooks_app.connect_model lost: *absolute_urls*",
+        "webhooks_app.connect_model lost: *include_set_null*",
         "webhooks_app.connect_model lost: include_children=None",
         "webhooks_app.connect_model lost: include_many_to_many=None",
         "webhooks_app.connect_model lost: include_proxies=None",
@@ -33,6 +36,7 @@ ACCEPTED: dict[str, list[str]] = {
         "webhooks_app.topics.Record.__init__ lost: is_skipped at 10",
     ],
     "settings": [
+        "DEFER_MODEL_EVENTS was removed",
         "IMPLICIT_MODEL_EVENTS was removed",
         "KEEP_LATEST_RESPONSE was removed",
         "PIN_SNAPSHOT_ENDPOINTS was removed",

@@ -30,7 +30,7 @@ from tests.support.pipeline.pulling import Consumer, numbers, send
 from tests.support.providers.requests import NOW, REQUESTS
 from webhooks_app import conf, emit, tasks
 from webhooks_app.actions.jobs.runner import run_batch
-from webhooks_app.connect import recording
+from webhooks_app.connect import outbox
 from webhooks_app.events import write_waiting_events
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.inbound import views
@@ -58,7 +58,7 @@ EMIT_SETTINGS = {
     "VALIDATE_EVENTS",
     "WARN_BODY_BYTES",
 }
-SAVE_SETTINGS = EMIT_SETTINGS - {"DATABASE", "EMIT_DATABASE"} | {"DEFER_MODEL_EVENTS"}
+SAVE_SETTINGS = EMIT_SETTINGS - {"DATABASE", "EMIT_DATABASE"}
 SUBJECT_SETTINGS = {"SUBJECT_SEQUENCES"}
 
 
@@ -160,13 +160,11 @@ def delete_order(order, tag):
     Order.objects.get().delete()
 
 
-@pytest.mark.parametrize("is_deferred", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     ("write", "related"), [(create_order, []), (add_tag, []), (add_tag, ["tags"]), (delete_order, [])]
 )
-def test_connected_write(tables, settings, find_failing, write, related, is_deferred):
+def test_connected_write(tables, find_failing, write, related):
     """A change to a relation that `related` omits tolerates a serializer's errors, but not these."""
-    settings.WEBHOOKS = settings.WEBHOOKS | {"DEFER_MODEL_EVENTS": is_deferred}
     order = Order.objects.create()
     tag = Tag.objects.create(name="new")
     connect(names("tags"), tenant=lambda _: "acme", related=related)
@@ -182,7 +180,7 @@ def test_connected_write(tables, settings, find_failing, write, related, is_defe
 
 
 def test_event_that_is_written_after_the_commit_is_not_lost(tables, monkeypatch, find_failing):
-    monkeypatch.setattr(recording, "_writes_after_commit", lambda using: True)
+    monkeypatch.setattr(outbox, "writes_after_commit", lambda using: True)
     connect(str, tenant=lambda _: "acme", subject="name")
 
     def save():
@@ -203,7 +201,7 @@ def test_event_never_has_a_url_without_its_host(tables, settings):
         file = FileField()
 
     settings.WEBHOOKS = settings.WEBHOOKS | {"SITE_URL": "www.example.com"}
-    connect(ScanSerializer, Scan, absolute_urls=True)
+    connect(ScanSerializer, Scan)
     with pytest.raises(ConfigurationError, match="SITE_URL"):
         Scan.objects.create(file="scan.pdf")
     assert not Scan.objects.exists()
@@ -221,8 +219,7 @@ def test_no_setting_breaks_the_admin_of_the_project(find_failing, page):
 
 
 @pytest.mark.slow
-def test_no_setting_breaks_a_write_without_an_event(tables, settings, find_failing):
-    settings.WEBHOOKS = settings.WEBHOOKS | {"DEFER_MODEL_EVENTS": True}
+def test_no_setting_breaks_a_write_without_an_event(tables, find_failing):
     connect(str)
     client = log_in("root", is_staff=True, is_superuser=True)
 

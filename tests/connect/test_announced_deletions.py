@@ -9,10 +9,9 @@ from django.db.models.signals import post_delete, post_save, pre_delete
 
 from tests.support.connect.model_events import connect, events, names
 from tests.support.connect.models import Gift, Line, Order
-from webhooks_app import defer_model_events
 from webhooks_app.models import OutboxEntry
 
-blocks = pytest.mark.parametrize("block", [nullcontext, transaction.atomic, defer_model_events])
+blocks = pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
 
 
 def soft_delete(row, using, *, sends_post_delete, **details):

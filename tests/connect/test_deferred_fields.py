@@ -12,13 +12,11 @@ def serialize_order(order):
     return [row.objects.get().name for row in rows].count("new")
 
 
-@pytest.mark.parametrize("is_deferred", [False, True])
 @pytest.mark.parametrize(
     "options", [{}, {"only_if_changed": True}, {"condition": bool}], ids=["plain", "compared", "condition"]
 )
 @pytest.mark.parametrize("model", [Line, Option, Label, Item])
-def test_related_row_is_saved_without_its_key(tables, settings, model, options, is_deferred):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": is_deferred}
+def test_related_row_is_saved_without_its_key(tables, model, options):
     order = Order.objects.create()
     order.lines.create().option_set.create()
     Label.objects.create(order=order, tag=Tag.objects.create())
@@ -34,8 +32,7 @@ def test_related_row_is_saved_without_its_key(tables, settings, model, options, 
 
 
 @pytest.mark.parametrize("only_if_changed", [False, True])
-def test_link_is_deleted_without_its_keys(tables, settings, only_if_changed):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}
+def test_link_is_deleted_without_its_keys(tables, only_if_changed):
     Order.objects.create().tags.create()
     connect(lambda order: order.tags.count(), only_if_changed=only_if_changed)
     Order.tags.through.objects.only("id").get().delete()

@@ -1,4 +1,4 @@
-"""With DEFER_MODEL_EVENTS, every outermost atomic block acts as `defer_model_events()`."""
+"""Every outermost atomic block emits one event for each row that it has changed."""
 
 import os
 import subprocess
@@ -9,27 +9,22 @@ from datetime import timedelta
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
-from django.conf import settings
 from django.contrib.auth.models import Group, Permission
 from django.db import connection, transaction
 from django.db.models.signals import post_save
 from django.http import HttpResponse
-from django.test import AsyncClient, TestCase, override_settings
+from django.test import AsyncClient, TestCase
 from django.urls import path
 from django.utils import timezone
 
-from tests.support.connect.model_events import connect, count_queries, deferring, events, names
+from tests.support.connect.model_events import connect, count_queries, events, names
 from tests.support.connect.models import Invoice, Order, Page, Tag
 from tests.support.pipeline.driving import in_threads
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import cancel_event, defer_model_events, emit, emit_many, remove_tenant
+from webhooks_app import cancel_event, emit, emit_many, remove_tenant
 from webhooks_app.models import OutboxEntry
 from webhooks_app.testing import captured_events
 from webhooks_app.worker import inline
-
-__all__ = ["deferring"]
-
-pytestmark = pytest.mark.usefixtures("deferring")
 
 
 class Rollback(Exception):
@@ -70,7 +65,7 @@ def rolled_back_savepoint():
 rollbacks = pytest.mark.parametrize("rolled_back", [rolled_back_block, rolled_back_savepoint])
 
 
-@pytest.mark.parametrize("inner", [nullcontext, transaction.atomic, defer_model_events])
+@pytest.mark.parametrize("inner", [nullcontext, transaction.atomic])
 def test_outermost_block_emits_one_event_before_it_commits(tables, inner):
     seen = []
     connect_orders()
@@ -91,7 +86,6 @@ def test_callback_after_the_commit_has_its_own_events(tables):
 
 
 def test_block_without_a_connected_write_runs_no_query_and_registers_no_callback(tables):
-    connect_orders()
     callbacks = []
 
     @transaction.atomic
@@ -100,14 +94,10 @@ def test_block_without_a_connected_write_runs_no_query_and_registers_no_callback
         emit("tag.created", {})
         callbacks.append(len(connection.run_on_commit))
 
-    with_setting = count_queries(write)
-    with override_settings(WEBHOOKS=change_setting(False)):
-        assert count_queries(write) == with_setting == 2
+    assert count_queries(write) == 2
+    connect_orders()
+    assert count_queries(write) == 2
     assert callbacks[0] == callbacks[1]
-
-
-def change_setting(value):
-    return {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": value}
 
 
 @pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt])
@@ -261,7 +251,6 @@ def test_each_database_has_its_own_block(settings):
     assert events() == [("created", "d")]
 
 
-@pytest.mark.parametrize("block", [transaction.atomic, defer_model_events])
 @pytest.mark.parametrize(
     "pay",
     [
@@ -270,13 +259,13 @@ def test_each_database_has_its_own_block(settings):
     ],
     ids=["emit", "emit_many"],
 )
-def test_explicit_event_follows_the_events_of_earlier_saves(tables, block, pay):
+def test_explicit_event_follows_the_events_of_earlier_saves(tables, pay):
     connect_orders(owner=lambda order: order)
-    with block():
+    with transaction.atomic():
         order = place_order()
         pay(order)
         order.lines.create(name="y")
-    with block():
+    with transaction.atomic():
         order.lines.create(name="z")
         pay(order)
         rename(order, "b")
@@ -322,17 +311,6 @@ def test_save_does_not_hide_a_waiting_change_whose_earlier_state_is_unknown(tabl
     assert events() == [expected]
 
 
-def test_without_the_setting_an_explicit_event_precedes_deferred_ones(tables):
-    connect_orders()
-    with override_settings(WEBHOOKS=change_setting(False)):
-        with defer_model_events():
-            place_order()
-            emit("order.paid", {})
-        with transaction.atomic():
-            place_order()
-    assert [event_type for event_type, _ in events()] == ["order.paid", "created", "created", "updated"]
-
-
 def test_project_can_catch_the_error_of_a_waiting_save_and_repair_the_row(tables):
     connect(lambda order: order.lines.get().name)
     with transaction.atomic():
@@ -349,7 +327,8 @@ def test_receiver_that_emits_does_not_hide_the_writes_of_a_later_one(tables, lis
     connect(lambda order: order.total)
     listen(post_save, Order, lambda **_: emit("order.saved", {}))
     listen(post_save, Order, lambda **_: Order.objects.update(total=5), last=True)
-    Order.objects.create()
+    with transaction.atomic():
+        Order.objects.create()
     assert events() == [("created", 5), ("order.saved", {})]
 
 
@@ -422,7 +401,7 @@ def test_test_case_behaves_like_production(request, listen, database):
             with TestCase.captureOnCommitCallbacks(execute=True):
                 rename(group, "e")
                 Group.objects.create(name="other")
-    expected = [("created", "b"), ("updated", "c"), ("updated", "e"), ("created", "other")]
+    expected = [("created", "a"), ("updated", "b"), ("updated", "c"), ("updated", "e"), ("created", "other")]
     assert [(event.type, event.data) for event in captured] == expected
 
 
@@ -437,35 +416,22 @@ def test_capture_inside_a_block_has_the_events_of_its_own_saves(tables):
     assert OutboxEntry.objects.filter(dispatched_at=None).count() == 2
 
 
-def test_setting_can_change_inside_a_block(tables):
-    connect_orders()
-    with transaction.atomic(), override_settings(WEBHOOKS=change_setting(False)):
-        place_order("a")
-    with (
-        override_settings(WEBHOOKS=change_setting(False)),
-        transaction.atomic(),
-        override_settings(WEBHOOKS=change_setting(True)),
-    ):
-        Order.objects.create(name="b")
-    assert events() == [("created", ["a", "x"]), ("created", ["b", ""])]
-
-
 @pytest.mark.slow
-def test_atomic_is_wrapped_only_with_the_setting():
+def test_atomic_is_wrapped_only_if_a_model_is_connected():
     program = """
 import django
-from django.conf import settings
+from django.db.models.deletion import Collector
 from django.db.transaction import Atomic
-from django.test import override_settings
-originals = Atomic.__enter__, Atomic.__exit__
+def list_methods():
+    return [Atomic.__enter__, Atomic.__exit__, Collector.delete]
+originals = list_methods()
 django.setup()
-from django.contrib.auth.models import Group
-from webhooks_app import connect_model
-connect_model(Group, events={"created": "group.created"}, serializer=str)
-assert (Atomic.__enter__, Atomic.__exit__) == originals
-for _ in range(2):
-    with override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}):
-        assert (Atomic.__enter__.__wrapped__, Atomic.__exit__.__wrapped__) == originals
+from django.contrib.auth.models import Group, User
+from webhooks_app import connect_model, testing
+assert list_methods() == originals
+for model in (Group, User):
+    connect_model(model, events={"updated": "row.updated"}, serializer=str)
+    assert [method.__wrapped__ for method in list_methods()] == originals
 """
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "tests.settings"}
     result = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True)

@@ -1,10 +1,10 @@
 """A new row in a generic relation does not keep a deferred block from comparing states."""
 
 import pytest
+from django.db import transaction
 
 from tests.support.connect.model_events import connect, updates
 from tests.support.connect.models import Ticket
-from webhooks_app import defer_model_events
 
 
 def serialize(ticket):
@@ -22,7 +22,7 @@ def serialize(ticket):
 def test_save_after_a_new_comment_is_compared(tables, compared, name, expected):
     ticket = Ticket.objects.create(name="open")
     connect(serialize, Ticket, related=["comments"], only_if_changed=compared, include_previous=True)
-    with defer_model_events():
+    with transaction.atomic():
         ticket.comments.create()
         ticket.name = name
         ticket.save()

@@ -1,4 +1,4 @@
-"""A changed row that the database hides has no event, and is logged. A deleted row is not logged."""
+"""A row gets its event before the session stops showing it. A row that is hidden anyway is logged."""
 
 from contextlib import suppress
 
@@ -7,13 +7,12 @@ from django.db import connection, transaction
 from django.db.models.signals import post_delete, pre_delete
 from django.test.utils import CaptureQueriesContext
 
-from tests.support.connect.model_events import EVENTS, connect, deferring, events
+from tests.support.connect.model_events import EVENTS, connect, events
 from tests.support.connect.models import Gift, Line, Order, RushOrder, Tag
 from tests.support.connect.row_security import row_security, set_tenant
-from webhooks_app import defer_model_events, emit, emit_model_events, suppress_model_events
+from webhooks_app import emit, emit_model_events, suppress_model_events
 from webhooks_app.connect.hidden_rows import MAX_LOGGED_ROWS
-
-__all__ = ["deferring"]
+from webhooks_app.models import OutboxEntry
 
 
 @pytest.fixture
@@ -36,18 +35,84 @@ def list_logged(caplog):
     return [record.args[:2] for record in caplog.records if "could not be read" in record.getMessage()]
 
 
+def execute(statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+
+
+def set_tenant_unnoticed(tenant):
+    connection.connection.execute("SELECT set_config('app.tenant', %s, false)", [tenant])
+
+
+def list_tenants():
+    return list(OutboxEntry.objects.order_by("pk").values_list("tenant_id", flat=True))
+
+
 @pytest.mark.pg
-@pytest.mark.parametrize("block", [transaction.atomic, defer_model_events])
-@pytest.mark.parametrize("model", [Order, RushOrder, Gift])
-def test_each_row_has_an_event_or_is_logged(policy, deferring, caplog, block, model):
-    connect(get_name, model)
-    with block():
-        hidden = create(model)
-        set_tenant("b")
-        model.objects.create(name="b")
-    assert events() == [("created", "b")]
-    assert list_logged(caplog) == [(model._meta.label, hidden.pk)]
-    assert "use one transaction for each tenant" in caplog.text
+@pytest.mark.parametrize(
+    "switch",
+    [
+        "SELECT set_config('app.tenant', '{}', true)",
+        "SET LOCAL app.tenant = '{}'",
+        "/* Next. */ set app.tenant to '{}'",
+        "SELECT pg_temp.use_tenant('{}')",
+        "SELECT * FROM pg_temp.use_tenant('{}')",
+        "DO $$ BEGIN PERFORM pg_temp.use_tenant('{}'); END $$",
+    ],
+)
+@pytest.mark.parametrize("model", [Order, Gift])
+def test_each_tenant_of_a_transaction_gets_one_event(policy, caplog, model, switch):
+    execute(
+        "CREATE OR REPLACE FUNCTION pg_temp.use_tenant(text) RETURNS text LANGUAGE sql "
+        "AS $$ SELECT set_config('app.tenant', $1, true) $$"
+    )
+    connect(lambda order: [order.total, order.lines.count()], model, related=["lines"], tenant="name")
+    with transaction.atomic():
+        for tenant in "ab":
+            execute(switch.format(tenant))
+            order = model.objects.create(name=tenant)
+            for _ in range(3):
+                order.lines.create()
+                order.total += 1
+                order.save()
+        execute("RESET app.tenant")
+    assert (events(), list_tenants(), caplog.messages) == ([("created", [3, 3])] * 2, ["a", "b"], [])
+
+
+@pytest.mark.pg
+def test_policy_of_a_related_table_does_not_empty_the_data(tables):
+    connect(lambda order: order.lines.count(), related=["lines"])
+    with row_security(Line, "name"), transaction.atomic():
+        for tenant in "ab":
+            set_tenant(tenant)
+            Order.objects.create().lines.create(name=tenant)
+    assert events() == [("created", 1), ("created", 1)]
+
+
+@pytest.mark.pg
+def test_switch_that_is_rolled_back_loses_nothing(policy):
+    connect(get_name)
+    with transaction.atomic():
+        create()
+        with suppress(KeyError), transaction.atomic():
+            set_tenant("b")
+            raise KeyError
+        set_tenant("c")
+    assert events() == [("created", "a")]
+
+
+@pytest.mark.pg
+def test_own_statements_do_not_split_an_event_if_there_is_no_policy(tables):
+    connect(lambda order: order.total)
+    with CaptureQueriesContext(connection) as queries, transaction.atomic():
+        order = create()
+        for _ in range(3):
+            execute("SET LOCAL statement_timeout = '1min'")
+            order.total += 1
+            order.save()
+    assert events() == [("created", 3)]
+    assert sum("pg_policy" in query["sql"] for query in queries) == 1
+    assert connection.execute_wrappers == []
 
 
 def save_and_add_line(order):
@@ -67,7 +132,7 @@ def insert_again(order):
 
 
 @pytest.mark.pg
-@pytest.mark.parametrize("then", [lambda order: None, lambda order: emit("other", {}), Order.delete])
+@pytest.mark.parametrize("then", [lambda order: None, lambda order: emit("other", {})])
 @pytest.mark.parametrize(
     "change",
     [
@@ -80,41 +145,41 @@ def insert_again(order):
         insert_again,
     ],
 )
-def test_every_kind_of_change_is_logged_once(policy, deferring, caplog, change, then):
+def test_every_kind_of_change_is_logged_once(policy, caplog, change, then):
     order = create()
     pk = order.pk
     connect(get_name, related=["lines"])
     with transaction.atomic():
         change(order)
-        set_tenant("")
+        set_tenant_unnoticed("")
         then(order)
     assert not {"created", "updated"} & {event_type for event_type, _ in events()}
     assert list_logged(caplog) == [("connect.Order", pk)]
 
 
 @pytest.mark.pg
-def test_large_transaction_does_not_fill_the_log(policy, deferring, caplog):
+def test_large_transaction_does_not_fill_the_log(policy, caplog):
     connect(get_name)
     for _ in range(2):
         with transaction.atomic():
             set_tenant("a")
             for _ in range(MAX_LOGGED_ROWS + 5):
                 create()
-            set_tenant("")
+            set_tenant_unnoticed("")
     assert len(list_logged(caplog)) == 2 * MAX_LOGGED_ROWS
     assert "Further rows" in caplog.messages[-1]
 
 
 @pytest.mark.pg
-def test_row_of_another_schema_is_logged(tables, deferring, caplog):
+def test_row_of_another_search_path_gets_its_event(tables):
     connect(get_name)
     with transaction.atomic(), connection.cursor() as cursor:
-        order = create()
+        create()
         cursor.execute("CREATE SCHEMA other CREATE TABLE connect_order (LIKE public.connect_order)")
         cursor.execute("SET LOCAL search_path = other, public")
     with connection.cursor() as cursor:
         cursor.execute("RESET search_path; DROP SCHEMA other CASCADE")
-    assert list_logged(caplog) == [("connect.Order", order.pk)]
+    assert events() == [("created", "a")]
 
 
 def create_with_line(model=Order):
@@ -162,15 +227,10 @@ def insert_line_first():
 
 
 @pytest.mark.pg
-@pytest.mark.parametrize("is_deferred", [False, True])
 @pytest.mark.parametrize(
     "actions", [EVENTS, {"created": "created", "updated": "updated"}], ids=["all", "saves"]
 )
-def test_ordinary_deletions_and_rollbacks_are_not_logged(
-    policy, caplog, listen, request, actions, is_deferred
-):
-    if is_deferred:
-        request.getfixturevalue("deferring")
+def test_ordinary_deletions_and_rollbacks_are_not_logged(policy, caplog, listen, actions):
     connect(get_name, events=actions, related=["lines"])
     connect(get_name, Line, events=actions)
     listen(pre_delete, Order, lambda instance, **_: instance.total and instance.save())
@@ -193,7 +253,7 @@ def test_ordinary_deletions_and_rollbacks_are_not_logged(
 
 
 @pytest.mark.parametrize("sql", ["DELETE FROM connect_order", "UPDATE connect_order SET id = id + 1000"])
-def test_row_that_sql_has_removed_is_not_logged_if_nothing_can_hide_it(tables, deferring, caplog, sql):
+def test_row_that_sql_has_removed_is_not_logged_if_nothing_can_hide_it(tables, caplog, sql):
     connect(get_name)
     with transaction.atomic(), connection.cursor() as cursor:
         create()
@@ -202,7 +262,7 @@ def test_row_that_sql_has_removed_is_not_logged_if_nothing_can_hide_it(tables, d
 
 
 @pytest.mark.pg
-def test_catalog_is_read_once_for_all_rows_that_sql_has_removed(tables, deferring):
+def test_catalog_is_read_once_for_all_rows_that_sql_has_removed(tables):
     connect(get_name)
     for _ in range(2):
         with CaptureQueriesContext(connection) as queries, transaction.atomic():

@@ -9,7 +9,7 @@ import pytest
 import sentry_sdk
 from django.db import IntegrityError, connection, transaction
 from django.db.models import F, Model
-from django.db.models.signals import ModelSignal, m2m_changed, post_delete, post_save
+from django.db.models.signals import ModelSignal, m2m_changed, post_delete, post_save, pre_delete
 from django.dispatch import Signal
 from django.test import TestCase
 from sentry_sdk.integrations.django import DjangoIntegration
@@ -185,6 +185,8 @@ def test_receivers_are_listed_in_the_order_of_their_calls_and_can_be_moved():
         signal.send(Order)
         assert calls == signals.list_receivers(signal, Order) == expected
         signals.run_last(signal, Order, first)
+    signals.run_first(signal, first)
+    assert signals.list_receivers(signal, Order) == [first, second, asynchronous]
     assert signals.list_receivers(signal, Line) == []
 
 
@@ -208,6 +210,19 @@ def test_update_gets_the_values_that_it_assigns(tables, spy):
     [(args, kwargs, _)] = calls
     values = {field.name: value for field, value in models.parse_updated_values(args, kwargs).items()}
     assert values == {"name": "new", "total": F("total") + 1}
+
+
+def test_collector_has_the_instances_and_reverses_them_after_the_deletion(tables, listen):
+    order = Order.objects.create()
+    lines = [order.lines.create(name=name) for name in "ab"]
+    sent = []
+    for signal in (pre_delete, post_delete):
+        listen(signal, Line, lambda instance, **_: sent.append(instance.name))
+    collector = models.Collector("default")
+    collector.collect([order])
+    assert set(models.get_collected(collector)[Line]) == set(lines)
+    collector.delete()
+    assert sent == ["a", "b", "b", "a"]
 
 
 def test_relations_are_cached_by_accessor_name(tables):
@@ -267,4 +282,4 @@ def test_receivers_are_recognized_inside_the_wrappers_of_sentry(tables, listen, 
     connect(lambda order: order.name)
     listen(post_save, Order, lambda **_: Order.objects.update(name="numbered"), last=True)
     Order.objects.create(name="new")
-    assert events() == [("created", "numbered")]
+    assert events() == [("created", "new"), ("updated", "numbered")]

@@ -9,7 +9,8 @@ from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, events, updates
 from tests.support.connect.models import Gift, Invoice, Order
-from webhooks_app import defer_model_events, event_types
+from webhooks_app import event_types
+from webhooks_app.events import write_waiting_events
 from webhooks_app.models import OutboxEntry
 
 
@@ -21,6 +22,7 @@ def save_with_new_invoice(name):
     invoice = Invoice(order=Order(), name=name)
     with transaction.atomic():
         invoice.order.save()
+        write_waiting_events("default")  # As an `emit()` between the saves does.
         invoice.save()
     return {"id": invoice.pk, "name": name}
 
@@ -33,8 +35,7 @@ def order(tables):
     return invoice.order
 
 
-@pytest.mark.parametrize("block", [transaction.atomic, defer_model_events])
-def test_deleted_object_gives_the_required_tenant_but_no_data(order, settings, block):
+def test_deleted_object_gives_the_required_tenant_but_no_data(order, settings):
     class InvoiceSerializer(serializers.Serializer):
         name = serializers.CharField()
 
@@ -43,7 +44,7 @@ def test_deleted_object_gives_the_required_tenant_but_no_data(order, settings, b
 
     settings.WEBHOOKS = {**settings.WEBHOOKS, "REQUIRE_TENANT": True}
     connect(OrderSerializer, tenant="invoice.name")
-    with block():
+    with transaction.atomic():
         order.save()
     assert updates() == [{"invoice": None}]
     assert OutboxEntry.objects.get().tenant_id == "acme"

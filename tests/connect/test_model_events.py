@@ -30,7 +30,8 @@ from tests.support.connect.models import (
 )
 from tests.support.pipeline.driving import in_threads
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app.connect import recording
+from webhooks_app import emit
+from webhooks_app.connect import outbox
 from webhooks_app.exceptions import ConfigurationError, EventTooLarge
 from webhooks_app.models import OutboxEntry
 
@@ -104,7 +105,7 @@ def test_child_rows(tags: list[Tag]):
         a, b = order.lines.create(name="a"), order.lines.create(name="b")
         order.lines.create(name="c")
         Label.objects.create(order=order, tag=tags[0])
-        assert events() == [("created", "abc")]
+    assert events() == [("created", "abc")]
     b.delete()
     a.order = Order.objects.create()
     a.save()
@@ -157,9 +158,10 @@ def test_data_of_a_new_tenant_does_not_reach_the_previous_one(tags: list[Tag]):
     connect(names("tags"), tenant="name")
     with transaction.atomic():
         order = Order.objects.create(name="old")
+        emit("order.placed", {})
         Order.objects.update(name="new")
         order.tags.add(tags[0])
-    assert events() == [("created", ""), ("updated", "a")]
+    assert events() == [("created", ""), ("order.placed", {}), ("updated", "a")]
     assert OutboxEntry.objects.get(type="updated").tenant_id == "new"
 
 
@@ -171,7 +173,8 @@ def test_relation_changed_by_a_receiver_during_the_save(tags: list[Tag]):
     connect(names("tags"))
     pre_save.connect(add_tag, sender=Order)
     try:
-        order.save()
+        with transaction.atomic():
+            order.save()
     finally:
         pre_save.disconnect(add_tag, sender=Order)
     assert events() == [("updated", "a")]
@@ -287,7 +290,7 @@ def test_last_of_two_concurrent_events_has_both_changes(tables: None):
 
 
 def test_database_without_outbox_support_emits_after_commit(tags: list[Tag], monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(recording, "_writes_after_commit", lambda using: True)
+    monkeypatch.setattr(outbox, "writes_after_commit", lambda using: True)
     connect(names("tags"), owner=lambda order: order)
     with transaction.atomic():
         Order.objects.create()

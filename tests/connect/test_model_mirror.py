@@ -16,7 +16,7 @@ from tests.support.connect.models import Coupon, Gift, Line, Order, RushOrder, T
 from tests.support.pipeline.driving import in_threads
 from tests.support.pipeline.fixtures import until
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import defer_model_events, emit, emit_model_events
+from webhooks_app import emit, emit_model_events
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["until"]
@@ -55,13 +55,8 @@ def build_mirror():
     return mirror
 
 
-@pytest.fixture(params=[False, True], ids=["immediate", "deferred"], autouse=True)
-def _both_settings(request, settings):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": request.param}
-
-
 def connect_orders(related=("lines",), **options):
-    connect(describe, related=related, owner=lambda order: order, include_set_null=True, **options)
+    connect(describe, related=[*related, "coupon__id"], owner=lambda order: order, **options)
 
 
 def read_database(condition=None):
@@ -89,7 +84,7 @@ class Program:
 
     def run(self, nesting=0):
         if nesting < 2 and self.random.random() < 0.3:
-            with suppress(Rollback), self.random.choice([transaction.atomic, defer_model_events])():
+            with suppress(Rollback), transaction.atomic():
                 for _ in range(self.random.randint(1, 5)):
                     self.run(nesting + 1)
                 if self.random.random() < 0.3:

@@ -19,10 +19,10 @@ from factory.django import mute_signals
 from rest_framework import serializers
 from rest_framework.renderers import JSONRenderer
 
-from tests.support.connect.model_events import connect, events, tags, updates
-from tests.support.connect.models import Coupon, Gift, Line, Order, Payment, RushOrder, Tag
+from tests.support.connect.model_events import connect, count_queries, events, tags, updates
+from tests.support.connect.models import Gift, Line, Order, Payment, RushOrder, Tag
 from tests.support.pipeline.factories import EndpointFactory
-from webhooks_app import defer_model_events, emit_model_events, has_subscribers
+from webhooks_app import emit_model_events, has_subscribers
 from webhooks_app.checks import check_settings
 from webhooks_app.core.events.payload import HASH, Rules, apply_rules
 from webhooks_app.exceptions import ConfigurationError, InvalidEvent
@@ -61,15 +61,15 @@ def test_created_is_first_and_deleted_is_last(tables, listen):
     order = Order.objects.create()
     order.lines.create()
     order.delete()
-    assert events() == [("created", "A-1"), ("updated", "A-1"), ("deleted", "A-1")]
+    assert events() == [("created", ""), ("updated", "A-1"), ("deleted", "A-1")]
 
 
 @pytest.mark.parametrize("last", [False, True])
-def test_update_in_a_receiver_is_included_inside_a_test_case(db, listen, last):
+def test_update_in_a_receiver_follows_inside_a_test_case(db, listen, last):
     listen(post_save, Group, lambda **_: Group.objects.update(name="stored"), last=last)
     connect(lambda group: group.name, Group)
     Group.objects.create(name="assigned")
-    assert events() == [("created", "stored")]
+    assert events() == [("created", "assigned"), ("updated", "stored")]
 
 
 @pytest.mark.slow
@@ -89,7 +89,7 @@ def test_total_that_a_relation_receiver_updates_is_included(tags, listen, write,
     }[write]
     listen(signal, sender, lambda **_: Order.objects.update(total=F("total") + 1), last=last)
     run()
-    assert updates() == [Order.objects.get().total] != [0]
+    assert updates() == [*([0] if write == "save line" else []), Order.objects.get().total] != [0]
 
 
 def test_write_that_survives_a_failing_receiver_emits(tables, listen):
@@ -152,22 +152,25 @@ def test_deletion_after_an_expression(tables):
     assert events() == [("updated", 1), ("deleted", 1)]
 
 
-def test_plain_save_is_read_once(tables, django_assert_num_queries):
+def test_plain_save_is_read_once(tables):
     connect(name_and_total)
-    with transaction.atomic(), django_assert_num_queries(3):
-        Order.objects.create(name="a")
+    assert count_queries(Order.objects.create) == 3
 
 
 @pytest.mark.parametrize(("action", "expected"), [("created", [1, 0, 0, 0]), ("updated", [0, 1, 1, 1])])
-def test_only_a_save_that_emits_gets_a_transaction(tables, listen, action, expected):
+def test_only_a_save_that_emits_gets_a_transaction(tables, action, expected):
+    def observe(execute, sql, *arguments):
+        if sql.startswith(('INSERT INTO "connect', 'UPDATE "connect')):
+            observed.append(connection.in_atomic_block)
+        return execute(sql, *arguments)
+
     observed = []
-    for model in (Order, Line):
-        listen(post_save, model, lambda **_: observed.append(connection.in_atomic_block))
     connect(name_and_total, events={action: action}, related=["lines"])
-    order = Order.objects.create()
-    order.save()
-    Order(pk=order.pk).save()
-    order.lines.create()
+    with connection.execute_wrapper(observe):
+        order = Order.objects.create()
+        order.save()
+        Order(pk=order.pk).save()
+        order.lines.create()
     assert observed == expected
     assert len(events()) == sum(expected)
 
@@ -243,10 +246,8 @@ def test_hyperlinks(tables, settings, site):
     assert len(warnings_at_startup()) == (site is None)
 
 
-@pytest.mark.parametrize(
-    ("options", "site"), [({}, ""), ({"absolute_urls": True}, "https://shop.example.com")]
-)
-def test_file_urls_are_absolute_only_on_request(tables, settings, options, site):
+@pytest.mark.parametrize("options", [{}, {"context": {"currency": "EUR"}}, {"context": lambda _: {}}])
+def test_file_urls_are_absolute(tables, settings, options):
     class Serializer(serializers.Serializer):
         def to_representation(self, instance):
             field = serializers.FileField()
@@ -256,7 +257,7 @@ def test_file_urls_are_absolute_only_on_request(tables, settings, options, site)
     settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": "https://shop.example.com"}
     connect(Serializer, **options)
     Order.objects.create()
-    assert events() == [("created", {"scan": f"{site}/media/a.pdf"})]
+    assert events() == [("created", {"scan": "https://shop.example.com/media/a.pdf"})]
 
 
 @pytest.mark.parametrize(
@@ -288,7 +289,6 @@ def test_path_through_an_empty_relation(tables, tenant):
         ({"tenant": "coupon.name"}, "Order.coupon is empty"),
         ({}, "REQUIRE_TENANT"),
         ({"serializer": LinkSerializer}, '"order-detail", which is not in the URLconf'),
-        ({"serializer": LinkSerializer, "context": {}}, "hyperlinks need a request"),
         ({"serializer": serializers.ModelSerializer}, "cannot be built"),
     ],
 )
@@ -313,8 +313,6 @@ def test_condition_removes_only_the_warning_about_an_empty_value(settings, argum
         {"tenant": 5},
         {"condition": "is_public"},
         {"context": {}},
-        {"absolute_urls": True},
-        {"absolute_urls": True, "serializer": LinkSerializer, "context": {}},
         {"only_if_changed": "status"},
         {"only_if_changed": []},
         {"include_previous": True},
@@ -349,7 +347,10 @@ def test_only_named_fields_emit_with_previous_values(tags):
 def test_new_tenant_gets_the_row_without_previous_values(tables):
     connect(name_and_total, only_if_changed=["total"], include_previous=True, tenant="name")
     save(Order.objects.create(name="old"), name="new")
-    assert updates() == [{"name": "new", "total": 0}]
+    assert events()[1:] == [
+        ("deleted", {"name": "old", "total": 0}),
+        ("created", {"name": "new", "total": 0}),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -383,14 +384,6 @@ def test_none_does_not_exclude_a_kind_of_write_silently(option):
         connect(str, **{f"include_{option}": None})
 
 
-@pytest.mark.parametrize("options", [{}, {"include_set_null": True}, {"related": ["coupon"]}])
-def test_set_null_emits_only_on_request(tables, options):
-    order = Order.objects.create(coupon=Coupon.objects.create())
-    connect(lambda order: order.coupon_id, **options)
-    order.coupon.delete()
-    assert events() == ([("updated", None)] if options else [])
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("compared", [True, ["flag"]])
 @pytest.mark.parametrize(("old", "new"), [(1, True), (False, 0), ([{"a": 0}], [{"a": False}])])
@@ -418,7 +411,7 @@ def test_deferred_rows_are_serialized_when_the_block_ends(tags):
 
     calls = []
     connect(serialize, related=["lines"], channels=lambda order: [tag.name for tag in order.tags.all()])
-    with defer_model_events():
+    with transaction.atomic():
         order = Order.objects.create()
         order.tags.add(tags[0])
         for _ in range(20):

@@ -25,12 +25,11 @@ from tests.support.connect.models import (
     Tag,
     Tracker,
 )
-from webhooks_app import defer_model_events
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["tags"]
 
-blocks = pytest.mark.parametrize("block", [nullcontext, transaction.atomic, defer_model_events])
+blocks = pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
 
 
 def tenants():
@@ -152,13 +151,13 @@ def test_tracker_shows_the_changes_of_the_save(tags, listen, block, receiver):
     assert updates() == [[{"name": "a"}, ["name"], "a"]]
 
 
-def test_earlier_receiver_costs_nothing(tables, listen):
+def test_receiver_costs_nothing_in_a_transaction(tables, listen):
     calls = []
     connect(lambda order: calls.append(order.name))
-    with CaptureQueriesContext(connection) as without:
+    with CaptureQueriesContext(connection) as without, transaction.atomic():
         Order.objects.create(name="a")
     listen(post_save, Order, do_nothing)
-    with CaptureQueriesContext(connection) as with_receiver:
+    with CaptureQueriesContext(connection) as with_receiver, transaction.atomic():
         Order.objects.create(name="b")
     assert calls == ["a", "b"]
     assert len(with_receiver) == len(without)
@@ -174,7 +173,8 @@ def test_later_receiver_that_clears_a_cache(tables, listen, block, only_if_chang
     order.name = "b"
     with block():
         order.save()
-    assert events() == [("updated", "b")]
+    is_corrected = block is nullcontext and not only_if_changed
+    assert updates() == (["a", "b"] if is_corrected else ["b"])
 
 
 @pytest.fixture

@@ -93,8 +93,8 @@ class HasAHyperlink(HidesTheName):
     [
         (ReadsTheUser, {}, {"id", "name"}),
         (ReadsTheView, {}, {"id", "name"}),
-        (HidesTheName, {}, {"id", "name"}),
-        (HidesTheName, {"absolute_urls": True}, {"id"}),
+        (HidesTheName, {}, {"id"}),
+        (HidesTheName, {"context": {"request": None}}, {"id", "name"}),
         (RequiresARequest, {}, {"id"}),
         (HasAHyperlink, {}, {"id", "url"}),
     ],
@@ -107,8 +107,7 @@ def test_generated_schema_describes_what_is_sent(settings, serializer, options, 
     assert data.keys() == event_types.get_event_type("created").schema["properties"].keys() == expected
 
 
-@pytest.mark.parametrize("options", [{}, {"absolute_urls": True}])
-def test_invalid_settings_are_left_to_the_system_checks(settings, options):
+def test_invalid_settings_are_left_to_the_system_checks(settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "RETENTION_DAY": 1, "ALERT_EMAIL": "ops@example.com"}
-    connect(GroupSerializer, Group, register_types=True, **options)
+    connect(GroupSerializer, Group, register_types=True)
     assert [message.id for message in checks.run_checks()].count("webhooks_app.E001") == 2

@@ -34,11 +34,6 @@ def coupon(tables):
     return coupon
 
 
-@pytest.fixture(params=[False, True], ids=["immediate", "deferred"])
-def _both_settings(request, settings):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": request.param}
-
-
 def connect_orders(*related, **options):
     connect(lambda order: {"name": order.coupon.name}, related=related or ["coupon__name"], **options)
 
@@ -79,7 +74,6 @@ def test_save_that_changes_no_named_value_takes_two_queries(coupon, listen, opti
     assert events() == []
 
 
-@pytest.mark.usefixtures("_both_settings")
 @pytest.mark.parametrize("write", RENAMING_SAVES)
 @pytest.mark.parametrize(
     ("options", "event"),
@@ -160,7 +154,6 @@ def test_many_to_many_relation(tables):
     assert updates() == ["a", "b", "", "c", ""]
 
 
-@pytest.mark.usefixtures("_both_settings")
 @options
 @pytest.mark.parametrize("in_receiver", [False, True])
 def test_child_that_joins_or_leaves(tables, listen, options, in_receiver):

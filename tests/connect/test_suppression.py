@@ -11,7 +11,7 @@ from django.db.models.signals import post_save
 
 from tests.support.connect.model_events import connect, events, names
 from tests.support.connect.models import Coupon, Gift, Line, Order, RushOrder, Tag
-from webhooks_app import defer_model_events, emit, emit_model_events, suppress_model_events
+from webhooks_app import emit, emit_model_events, suppress_model_events
 from webhooks_app.exceptions import ConfigurationError
 
 pytestmark = pytest.mark.usefixtures("tables")
@@ -75,10 +75,9 @@ def test_explicit_events_are_emitted():
     assert events() == [("import.finished", 1), ("created", "imported")]
 
 
-@pytest.mark.parametrize("block", [transaction.atomic, defer_model_events])
-def test_earlier_write_keeps_its_event_if_the_row_is_deleted(block):
+def test_earlier_write_keeps_its_event_if_the_row_is_deleted():
     connect(get_name)
-    with block():
+    with transaction.atomic():
         order = Order.objects.create(name="kept")
         with suppress_model_events():
             order.delete()
@@ -87,9 +86,9 @@ def test_earlier_write_keeps_its_event_if_the_row_is_deleted(block):
 
 def test_deferred_block_ends_inside_or_outside():
     connect(names("lines"), related=["lines"])
-    with suppress_model_events(), defer_model_events():
+    with suppress_model_events(), transaction.atomic():
         Order.objects.create().lines.create(name="a")
-    with defer_model_events(), suppress_model_events():
+    with transaction.atomic(), suppress_model_events():
         Order.objects.create().lines.create(name="b")
     assert events() == []
 
@@ -103,7 +102,8 @@ def test_save_keeps_its_event_if_its_receiver_saves_silently(listen, last):
 
     listen(post_save, Order, number, last=last)
     connect(get_name)
-    Order.objects.create()
+    with transaction.atomic():
+        Order.objects.create()
     assert events() == [("created", "A-1")]
 
 

@@ -20,6 +20,7 @@ from webhooks_app import conf, emit
 from webhooks_app.checks.connected_models import check_connected_models
 from webhooks_app.connect import bindings
 from webhooks_app.connect.arguments import EmitArguments
+from webhooks_app.events import write_waiting_events
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import OutboxEntry
 
@@ -147,9 +148,9 @@ def is_rejected(row, parent=None):
         try:
             if parent is not None:
                 parent.save()
-            row.save()
-            row.save()
-            row.delete()
+            for write in (row.save, row.save, row.delete):
+                write()
+                write_waiting_events("default")
         except InvalidEvent:
             return True
         else:

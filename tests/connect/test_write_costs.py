@@ -3,7 +3,6 @@
 import random
 import sys
 import threading
-from contextlib import nullcontext
 
 import pytest
 from django.db import connection, transaction
@@ -11,13 +10,11 @@ from django.db.models import F
 from django.db.models.signals import post_delete, post_save
 from rest_framework import serializers
 
-from tests.support.connect.model_events import connect, count_queries, deferring, events
+from tests.support.connect.model_events import connect, count_queries, events
 from tests.support.connect.models import Box, Item, Label, Line, Option, Order, Part, Tag
 from tests.support.pipeline.driving import in_threads
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import defer_model_events, emit, suppress_model_events
-
-__all__ = ["deferring"]
+from webhooks_app import emit, suppress_model_events
 
 sizes = pytest.mark.parametrize("size", [1, 40, pytest.param(500, marks=pytest.mark.slow)])
 
@@ -97,48 +94,39 @@ def list_line_counts():
 
 @sizes
 @pytest.mark.parametrize("operation", [create_order, create_order_with_totals])
-def test_creating_an_order_takes_a_fixed_number_of_queries(tables, deferring, operation, size):
+def test_creating_an_order_takes_a_fixed_number_of_queries(tables, operation, size):
     assert count_additional_queries(operation, size) <= 6
     assert list_line_counts() == [("created", size)]
 
 
 @sizes
-@pytest.mark.parametrize("operation", [save_lines, save_names, delete_each_line, delete_lines])
-def test_changing_a_line_takes_one_query(tables, deferring, operation, size):
+@pytest.mark.parametrize("operation", [save_lines, save_names, delete_each_line])
+def test_changing_a_line_takes_one_query(tables, operation, size):
     assert count_additional_queries(operation, size) <= size + 15
     assert list_line_counts() == [("updated", size if operation in (save_lines, save_names) else 0)]
 
 
 @sizes
-def test_one_deletion_serializes_its_order_once_without_the_setting(tables, size):
-    assert count_additional_queries(delete_lines, size) <= size + 15
+def test_deleting_the_lines_takes_a_fixed_number_of_queries(tables, size):
+    assert count_additional_queries(delete_lines, size) <= 15
     assert list_line_counts() == [("updated", 0)]
 
 
-@pytest.mark.pg
-@pytest.mark.parametrize(
-    ("operation", "block", "queries_in_0_11"),
-    [
-        (create_order, nullcontext, 36),
-        (create_order_with_totals, nullcontext, 66),
-        (save_lines, nullcontext, 42),
-        (delete_each_line, nullcontext, 37),
-        (create_order, defer_model_events, 16),
-        (save_lines, defer_model_events, 22),
-        (delete_lines, defer_model_events, 17),
-    ],
-)
-def test_write_without_the_setting_takes_no_more_queries_than_in_0_11(
-    tables, operation, block, queries_in_0_11
-):
-    def run(order, lines):
-        with block():
-            operation(order, lines)
+@pytest.mark.parametrize("delete", [Order.delete, lambda _: Order.objects.all().delete()], ids=["row", "all"])
+@sizes
+def test_deleting_an_order_takes_no_query_for_each_line_or_option(tables, delete, size):
+    def count():
+        order, lines = prepare_order(size)
+        Option.objects.bulk_create(Option(line=line) for line in lines)
+        return count_queries(lambda: delete(order))
 
-    assert count_additional_queries(run, 5) <= queries_in_0_11
+    unconnected = count()
+    connect(OrderSerializer, related=["lines__option_set"])
+    assert count() - unconnected <= 20
+    assert list_line_counts() == [("deleted", size)]
 
 
-def test_new_rows_with_generated_keys_and_links_need_no_lookup(tables, deferring):
+def test_new_rows_with_generated_keys_and_links_need_no_lookup(tables):
     tag = Tag.objects.create()
     connect(lambda order: [order.part_set.count(), order.labels.count()], related=["part_set"])
 
@@ -153,7 +141,7 @@ def test_new_rows_with_generated_keys_and_links_need_no_lookup(tables, deferring
     assert events() == [("created", [10, 10])]
 
 
-def test_explicit_event_for_each_line_does_not_serialize_the_order_each_time(tables, deferring):
+def test_explicit_event_for_each_line_does_not_serialize_the_order_each_time(tables):
     calls = []
     order, lines = prepare_order(20)
     connect(lambda order: calls.append(1) or order.lines.filter(name="saved").count(), related=["lines"])
@@ -168,24 +156,11 @@ def test_explicit_event_for_each_line_does_not_serialize_the_order_each_time(tab
 def test_deferred_block_serializes_a_saved_row_with_changed_relations_once(tables):
     calls = []
     connect(lambda order: calls.append(order.pk), related=["lines"])
-    with defer_model_events():
+    with transaction.atomic():
         order = Order.objects.create()
         order.lines.create()
         order.tags.add(Tag.objects.create())
     assert calls == [order.pk]
-
-
-@pytest.mark.parametrize("has_setting", [False, True])
-def test_deleting_orders_costs_one_query_for_each_line(tables, settings, has_setting):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": has_setting}
-    connect_shop()
-    counts = []
-    for size in (2, 7):
-        for _ in range(10):
-            prepare_order(size)
-        counts.append(count_queries(Order.objects.all().delete))
-    assert counts[1] - counts[0] == 10 * 5
-    assert list_line_counts() == [("deleted", 2)] * 10 + [("deleted", 7)] * 10
 
 
 def test_deletion_shows_what_a_receiver_writes_after_each_line(tables, listen):
@@ -205,9 +180,8 @@ def test_each_deletion_and_each_model_of_a_cascade_is_shown(tables):
     connect(lambda order: [order.lines.count(), Option.objects.count()], related=["lines__option_set"])
     with transaction.atomic():
         Line.objects.filter(pk__in=[lines[0].pk, lines[1].pk]).delete()
-        assert events() == [("updated", [2, 2])]
-        order.lines.all().delete()
-    assert events() == [("updated", [0, 0])]
+    order.lines.all().delete()
+    assert events() == [("updated", [2, 2]), ("updated", [0, 0])]
 
 
 def move_by_expression(line, target, listen):
@@ -222,7 +196,8 @@ def move_by_text(line, target, listen):
 
 def move_in_a_receiver(line, target, listen):
     listen(post_save, Line, lambda **_: Line.objects.update(order=target))
-    line.save()
+    with transaction.atomic():
+        line.save()
 
 
 def move_a_stale_instance(line, target, listen):
@@ -231,12 +206,10 @@ def move_a_stale_instance(line, target, listen):
     stale.save(update_fields=["order_id"])
 
 
-@pytest.mark.parametrize("has_setting", [False, True])
 @pytest.mark.parametrize(
     "move", [move_by_expression, move_by_text, move_in_a_receiver, move_a_stale_instance]
 )
-def test_moved_line_updates_both_orders(tables, settings, listen, move, has_setting):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": has_setting}
+def test_moved_line_updates_both_orders(tables, listen, move):
     connect(lambda order: [order.pk, order.lines.count()], related=["lines"])
     source, (line,) = prepare_order(1)
     target, _ = prepare_order(0)
@@ -244,10 +217,8 @@ def test_moved_line_updates_both_orders(tables, settings, listen, move, has_sett
     assert events() == [("updated", [source.pk, 0]), ("updated", [target.pk, 1])]
 
 
-@pytest.mark.parametrize("has_setting", [False, True])
 @pytest.mark.parametrize("options", [{}, {"only_if_changed": True}])
-def test_number_that_is_assigned_to_a_text_key(tables, settings, options, has_setting):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": has_setting}
+def test_number_that_is_assigned_to_a_text_key(tables, options):
     item = Item.objects.create(box=Box.objects.create(code="1"))
     connect(lambda box: [box.code, box.item_set.count()], Box, related=["item_set"], **options)
     with transaction.atomic():
@@ -262,7 +233,7 @@ def test_text_key_is_not_read_in_vain(tables):
     assert count_queries(transaction.atomic(item.save)) == 1 + 2
 
 
-def test_work_for_an_explicit_event_does_not_grow_with_the_earlier_lines(tables, deferring):
+def test_work_for_an_explicit_event_does_not_grow_with_the_earlier_lines(tables):
     def count_calls():
         calls = []
         sys.setprofile(lambda *_: calls.append(1))
@@ -282,7 +253,7 @@ def test_work_for_an_explicit_event_does_not_grow_with_the_earlier_lines(tables,
     assert min(counts[-10:]) <= min(counts[10:20])
 
 
-def test_key_that_is_not_written_updates_only_the_stored_order(tables, deferring):
+def test_key_that_is_not_written_updates_only_the_stored_order(tables):
     connect(lambda order: order.pk, related=["lines"])
     source, (line,) = prepare_order(1)
     line.order, _ = prepare_order(0)
@@ -303,7 +274,7 @@ def test_deferred_blocks_lock_orders_in_a_fixed_order_and_keep_the_order_of_even
 
     def save(name, lines):
         threading.current_thread().name = name
-        with defer_model_events():
+        with transaction.atomic():
             save_lines(None, lines)
             have_saved.wait()
 
@@ -319,7 +290,7 @@ def test_deferred_blocks_lock_orders_in_a_fixed_order_and_keep_the_order_of_even
 
 @pytest.mark.pg
 @pytest.mark.slow
-def test_transactions_that_lock_their_lines_in_order_never_deadlock(tables, deferring):
+def test_transactions_that_lock_their_lines_in_order_never_deadlock(tables):
     connect_shop()
     keys = [line.pk for _ in range(20) for line in prepare_order(10)[1]]
     random.Random(0).shuffle(keys)

@@ -5,13 +5,11 @@ environment of its own, first without `connect_model()` and then with several se
 these statements:
 
 1. Connecting a model does not change the outcome of an operation.
-2. A mirror built from the events equals the database, and no event has data that was never stored.
+2. A mirror built from the events equals the database, and each event shows a row that was committed.
 3. Unrelated details, such as a read replica, do not change an event.
 4. The serializer can read what the project set on the instance, such as a field tracker.
 5. Each operation gives the events and the exception that it gave on the previous release, unless it
-   is in `CHANGED` in `comparison.py`.
-
-The first four are also checked with DEFER_MODEL_EVENTS.
+   is in `changed.json`.
 
 To run some packages alone, use `python -m tests.ecosystem parler wagtail`. Add `--all` to try every
 combination in `project/variants.py`, which takes three times as long.

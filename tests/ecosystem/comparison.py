@@ -4,6 +4,7 @@ A result is one line of text, with the operation's events and the class of its e
 """
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -25,9 +26,8 @@ class Operation(NamedTuple):
 
 Results = Mapping[Operation, str]
 
-# The operations that deliberately differ from the previous release, with their new results, by package.
-# Give each a comment with the reason. Recording the next release empties this.
-CHANGED: dict[str, Results] = {}
+# The previous release emitted `updated` for a row that moved. Statement 2 checks the two events.
+_MOVE = re.compile(r"deleted for (\w+) [^;]+; created for (?!\1 )")
 
 
 def format_event(action: str, tenant: str | None, data: Mapping[str, object]) -> str:
@@ -44,13 +44,24 @@ def write_record(package: str, results: Results) -> None:
 
 
 def read_record(package: str) -> Results:
-    scenarios = json.loads((DATA / PREVIOUS_RELEASE / f"{package}.json").read_text())
+    return _flatten(json.loads((DATA / PREVIOUS_RELEASE / f"{package}.json").read_text()))
+
+
+def _flatten(scenarios: Mapping[str, Mapping[str, Mapping[str, str]]]) -> Results:
     return {
         Operation(scenario, variant, step): result
         for scenario, variants in scenarios.items()
         for variant, steps in variants.items()
         for step, result in steps.items()
     }
+
+
+# The operations that deliberately differ from the previous release, with their new results and the reason, by
+# package. Recording the next release empties the file.
+CHANGED: dict[str, Results] = {
+    package: _flatten(changes["scenarios"])
+    for package, changes in json.loads(Path(__file__).with_name("changed.json").read_text()).items()
+}
 
 
 def compare(results: Results, record: Results, changed: Results) -> Iterator[tuple[Operation, str]]:
@@ -61,7 +72,7 @@ def compare(results: Results, record: Results, changed: Results) -> Iterator[tup
             yield operation, "It is not recorded. Run `tests.ecosystem.regenerate`."
         elif operation not in results:
             yield operation, "It is recorded, but did not run."
-        elif results[operation] != expected[operation]:
+        elif expected[operation] not in (results[operation], _MOVE.sub("updated for ", results[operation])):
             yield (
                 operation,
                 f"It differs.\n    expected: {expected[operation]}\n    got: {results[operation]}",

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
-from django.contrib.auth.models import Group, User, update_last_login
+from django.contrib.auth.models import User, update_last_login
 from django.core import serializers
 from django.db import transaction
 from django.db.models import Count
@@ -16,13 +16,10 @@ from django.utils import timezone, translation
 from rest_framework import serializers as drf
 
 from tests.support.connect.model_events import connect, events
-from tests.support.connect.row_security import row_security
 from tests.support.manual import DOCS, read_examples
 from tests.support.pipeline.driving import in_threads
 from tests.support.pipeline.factories import EndpointFactory
-from webhooks_app import defer_model_events
 from webhooks_app.exceptions import InvalidEvent
-from webhooks_app.models import OutboxEntry
 
 PROGRAM = """
 import json, sys, django
@@ -58,7 +55,6 @@ print(json.dumps([json.loads(bytes(entry.body)) for entry in OutboxEntry.objects
 def connected(shop, customer, run_example, start_app):
     """Connect the models, and subscribe the customer to their events."""
     run_example("howto/model-events.md", "# shop/serializers.py")
-    run_example("howto/model-events.md", "# settings.py")
     start_app(run_example("howto/model-events.md", "# shop/apps.py"))
     EndpointFactory(tenant_id=str(customer.pk), ordering="fifo")
 
@@ -85,24 +81,11 @@ def test_first_example_works_in_a_new_project(tmp_path):
     ]
 
 
-def test_deferred_writes_emit_one_event(connected, run_example, customer, deliver):
+def test_writes_of_a_transaction_emit_one_event(connected, run_example, customer, deliver):
     order = run_example("howto/model-events.md", "def place_order").place_order(customer, ["pen", "ink"])
     [(name, data), placed] = deliver()
     assert (name, data["id"], len(data["lines"])) == ("order.created", order.pk, 2)
     assert placed == ("order.placed", {"id": order.pk})
-
-
-@pytest.mark.pg
-def test_each_tenant_gets_its_event_under_row_security(connected, run_example, shop, customer, caplog):
-    customers = [customer, User.objects.create_user("other")]
-    open_orders = run_example("howto/model-events.md", "def open_orders").open_orders
-    with row_security(shop.Order, "customer_id"):
-        open_orders(customers)
-        assert not shop.Order.objects.exists()
-        with pytest.raises(RuntimeError, match="durable"), transaction.atomic():
-            open_orders(customers)
-    tenant_ids = OutboxEntry.objects.order_by("pk").values_list("tenant_id", flat=True)
-    assert (list(tenant_ids), caplog.messages) == ([str(user.pk) for user in customers], [])
 
 
 def test_new_address_updates_the_orders_but_a_login_does_not(connected, shop, customer, deliver):
@@ -167,44 +150,6 @@ def test_task_finds_its_row_from_another_connection(
     request.addfinalizer(lambda: post_save.disconnect(example.confirm_order, shop.Order))
     shop.Order.objects.create(customer=customer)
     assert found == [True]
-
-
-@pytest.mark.parametrize("is_deferred", [False, True])
-@pytest.mark.parametrize("related", [[], ["order__customer_id"]])
-def test_rows_follow_their_parent_to_a_new_tenant_if_related_has_the_path(
-    shop, customer, settings, related, is_deferred
-):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": is_deferred}
-    order = shop.Order.objects.create(customer=customer)
-    for sku in ("pen", "ink"):
-        order.lines.create(sku=sku)
-    connect(
-        lambda line: line.sku, shop.Line, tenant="order.customer_id", related=related, only_if_changed=True
-    )
-    order.save()
-    order.customer = User.objects.create_user("successor")
-    order.save()
-    assert events() == ([("updated", "pen"), ("updated", "ink")] if related else [])
-    assert not OutboxEntry.objects.exclude(tenant_id=order.customer_id).exists()
-
-
-def test_receiver_with_its_own_block_keeps_the_row(connected, run_example, shop, customer, deliver, request):
-    example = run_example("reference/model-events.md", "def create_customer_group")
-    request.addfinalizer(lambda: post_save.disconnect(example.create_customer_group, shop.Order))
-    for _ in range(2):
-        shop.Order.objects.create(customer=customer)
-    assert (shop.Order.objects.count(), len(deliver()), Group.objects.count()) == (2, 2, 1)
-
-
-@pytest.mark.parametrize(("block", "expected"), [(transaction.atomic, [1, 2, 2]), (defer_model_events, [2])])
-def test_lines_that_save_their_order(connected, shop, customer, deliver, settings, block, expected):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": False}
-    with block():
-        order = shop.Order.objects.create(customer=customer)
-        for sku in ("pen", "ink"):
-            order.lines.create(sku=sku)
-            order.save()
-    assert [len(data["lines"]) for _, data in deliver()] == expected
 
 
 def test_reloaded_annotations_are_current(shop, customer, run_example):

@@ -214,8 +214,7 @@ def test_large_batch():
 
 @pytest.mark.parametrize("has_outbox", [True, False])
 @pytest.mark.parametrize("options", [{}, {"condition": bool}], ids=["plain", "condition"])
-def test_deferred_transaction_emits_one_event(configure, has_outbox, options):
-    configure(DEFER_MODEL_EVENTS=True)
+def test_transaction_emits_one_event(configure, has_outbox, options):
     if not has_outbox:
         configure(OUTBOX_DATABASES=["default"], EMIT_DATABASE="default")
     connect_model(

@@ -51,6 +51,5 @@ def check_deployment(app_configs: Sequence[AppConfig] | None = None, **_: Any) -
     return [
         *network.check_testing_mode(settings),
         *workers.check_inline_queue(settings),
-        *connected_deployment.check_receivers(),
         *connected_deployment.check_django_version(),
     ]

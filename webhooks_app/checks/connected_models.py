@@ -71,12 +71,12 @@ def _check_serializer(binding: "Binding", settings: conf.Settings) -> Iterator[_
         return
     except Exception:  # The serializer's fields depend on the instance or on the database.
         return
-    if view_names and context is None and settings.SITE_URL is None:
+    if context is not None and "request" in context:
+        return
+    if view_names and settings.SITE_URL is None:
         yield "the serializer's hyperlinks will be relative.", 'Set WEBHOOKS["SITE_URL"].'
-    if view_names and context is not None and "request" not in context:
-        yield "saves will fail, because hyperlinks need a request.", 'Add "request" to the context.'
     for name in sorted(view_names):
-        if context is None and ":" not in name and name not in get_resolver().reverse_dict:
+        if ":" not in name and name not in get_resolver().reverse_dict:
             yield (
                 f'the serializer links to the view "{name}", which is not in the URLconf.',
                 "Correct the field's view_name, including its namespace.",
@@ -89,27 +89,12 @@ def _check_auto_now(binding: "Binding", settings: conf.Settings) -> Iterator[_Pr
     for field in binding.model._meta.concrete_fields:
         # An `auto_now` date changes only once a day.
         is_auto_now = isinstance(field, models.DateTimeField | models.TimeField) and field.auto_now
-        if is_auto_now and field.name in _list_serialized_attributes(binding):
+        if is_auto_now and field.name in (binding.read_attributes or ()):
             yield (
                 f"only_if_changed=True sees a change in every save, because the data includes the auto_now "
                 f"field {binding.model.__name__}.{field.name}.",
                 "List the fields to compare in only_if_changed, or remove this field from the serializer.",
             )
-
-
-def _list_serialized_attributes(binding: "Binding") -> set[str]:
-    """Return the attributes that a serializer class reads from the row. Those of a function are unknown."""
-    from ..connect.serializers import is_drf_serializer, is_pydantic_schema
-
-    serializer = binding.declared["serializer"]
-    if is_pydantic_schema(serializer):
-        return {field.alias or name for name, field in serializer.model_fields.items()}
-    if not is_drf_serializer(serializer) or callable(binding.declared["context"]):
-        return set()
-    try:
-        return {field.source for field in binding.build_serializer().fields.values() if not field.write_only}
-    except Exception:  # `_check_serializer()` reports an invalid declaration.
-        return set()
 
 
 def _check_database_cascades(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:

@@ -79,7 +79,6 @@ class Settings:
     NODE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.node_name)))
     REQUIRE_ATOMIC: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     REQUIRE_TENANT: bool = field(default=False, metadata=_parsed_by(parse.boolean))
-    DEFER_MODEL_EVENTS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.string))
     PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))

@@ -22,7 +22,7 @@ from ..event_types import refresh_types
 from ..event_types.connected import describe_by_field_names, is_generated_type, register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError
-from . import atomic, passwords, receivers, relations
+from . import passwords, receivers, relations
 from .arguments import EmitArguments, Value
 from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
@@ -30,7 +30,6 @@ from .related_paths import build_watches
 from .serializers import (
     SerializerContext,
     adapt_pydantic_schema,
-    build_default_context,
     is_drf_serializer,
     is_ninja_schema,
     is_pydantic_schema,
@@ -50,7 +49,6 @@ def connect_model(
     serializer: Callable[[Any], Any],
     related: Sequence[str] = (),
     context: SerializerContext | None = None,
-    absolute_urls: bool = False,
     condition: Callable[[Any], Any] | None = None,
     only_if_changed: bool | Sequence[str] = False,
     include_previous: bool = False,
@@ -58,16 +56,16 @@ def connect_model(
     include_proxies: bool = True,
     include_children: bool = True,
     include_many_to_many: bool = True,
-    include_set_null: bool = False,
     register_types: bool = False,
     use_loaded_relations: bool = False,
     **values: Unpack[EmitArguments],
 ) -> None:
     """Emit an event whenever a row of `model` is created, updated or deleted.
 
-    The event is stored in the transaction of the change. A save outside `transaction.atomic()` gets its own
-    transaction if it can emit an event. After `QuerySet.update()`, `bulk_create()`, `bulk_update()` and raw
-    SQL, call `emit_model_events()`. The password field of a user model is left out of the data.
+    A transaction emits one event for each row that it changes, which is stored just before the commit. A save
+    outside `transaction.atomic()` is committed with its event, before the `post_save` receivers run. After
+    `QuerySet.update()`, `bulk_create()`, `bulk_update()` and raw SQL, call `emit_model_events()`. The
+    password field of a user model is left out of the data.
 
     Args:
         events: The event type for each of "created", "updated" and "deleted" that should emit one.
@@ -76,9 +74,8 @@ def connect_model(
         related: Accessor names of relations whose rows are part of the data, such as "lines" or
             "lines__options". A change to such a row counts as an update. If a path ends at a field, as in
             "customer__email", a save counts only if it changes a named field or the relation itself.
-        context: The context of a DRF serializer, or a function that takes the instance and returns it. By
-            default, a serializer that fails without a context gets a request for SITE_URL.
-        absolute_urls: Whether a DRF serializer always gets that request, so that file URLs are absolute.
+        context: The context of a DRF serializer, or a function that takes the instance and returns it. Unless
+            it has a `request`, the serializer gets an anonymous one for SITE_URL, so that URLs are absolute.
         condition: A function that takes the instance and returns whether receivers may see it. A row that
             starts to meet the condition emits "created", and one that stops emits "deleted".
         only_if_changed: True to emit "updated" only if the data changed, or the paths in the data to compare.
@@ -87,7 +84,6 @@ def connect_model(
         include_proxies: Whether writes through proxies emit events.
         include_children: Whether saves of child models emit events.
         include_many_to_many: Whether a change to a many-to-many field counts as an update.
-        include_set_null: Whether a foreign key that `on_delete` changes counts as an update.
         register_types: Whether to register the event types, with the schema and an example of a DRF
             serializer or Pydantic schema. `event_type()` takes precedence.
         use_loaded_relations: Whether a save's event uses the related objects that the instance has loaded,
@@ -105,15 +101,13 @@ def connect_model(
         raise ConfigurationError(
             "include_proxies, include_children and include_many_to_many must be True or False."
         )
-    if absolute_urls and (context is not None or not is_drf_serializer(serializer)):
-        raise ConfigurationError("absolute_urls requires a DRF serializer without the context argument.")
     compared = _clean_only_if_changed(only_if_changed, include_previous=include_previous)
     if model._meta.abstract:
         warnings.warn(
             f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=2
         )
         return
-    watches = build_watches(model, related)
+    watches = build_watches(model, related, sources.get("tenant"))
     if existing := _connected.get(model):
         if (existing.events, existing.related) != (events, frozenset(related)):
             raise ConfigurationError(
@@ -123,11 +117,10 @@ def connect_model(
     serialize = adapt_pydantic_schema(serializer) if is_pydantic_schema(serializer) else serializer
     schema_class = serializer if is_drf_serializer(serializer) or is_pydantic_schema(serializer) else None
     remover = passwords.PasswordRemover(model, schema_class)
-    row_context = (lambda _: build_default_context()) if absolute_urls else context
     binding = Binding(
         model,
         dict(events),
-        partial(serialize_row, serialize, row_context, remover),
+        partial(serialize_row, serialize, context, remover),
         {
             name: partial(read_path, value) if isinstance(value, str) else value
             for name, value in sources.items()
@@ -142,20 +135,19 @@ def connect_model(
         include_previous=include_previous,
         skip_unsubscribed=skip_unsubscribed,
         use_loaded_relations=use_loaded_relations,
-        declared={"serializer": serializer, "context": context, "absolute_urls": absolute_urls, **values},
+        declared={"serializer": serializer, "context": context, **values},
     )
     _register_types(binding, is_requested=register_types)
     _connected[model] = binding
     refresh_types(events.values())
     passwords.install()
-    atomic.install()
     receivers.watch_model(binding)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
         register = partial(receivers.watch_relations, binding)
-        register(watches)
+        register(watch for watch in watches if binding.follows_moves or not watch.is_for_tenant)
         if include_many_to_many:
             relations.watch_many_to_many(model, register)
-        if include_set_null:
+        if schema_class is not None:
             relations.watch_set_null(model, register)
 
 

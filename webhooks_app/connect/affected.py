@@ -1,6 +1,6 @@
 """Find the connected rows that a write to a related row affects, and record their changes."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 from uuid import UUID
 
@@ -9,13 +9,14 @@ from django.db.models import Manager, Model, Q
 
 from . import changes
 from .bindings import UPDATED, Binding
-from .instances import lock_row, read_fields
+from .instances import read_fields
 from .recording import Change
 from .relations import RowWatch, Watch, get_concrete_model
-from .saves import postpone
 
 # The values of some of a related row's fields.
 Values = Mapping[Any, Any]
+# SQLite can be limited to 999 parameters.
+_ROWS_PER_QUERY: Final = 900
 _KEY_TYPES: Final[Mapping[type, type]] = {
     models.AutoField: int,
     models.BigAutoField: int,
@@ -29,28 +30,19 @@ _KEY_TYPES: Final[Mapping[type, type]] = {
 
 
 def lock_and_read(
-    watches: list[tuple[Binding, Watch]], instance: Model, using: str, compared: frozenset[Any] = frozenset()
-) -> Values | None:
-    """Lock a related row, and return its direct keys and `compared` fields. Return None if it is not stored.
+    watches: list[tuple[Binding, Watch]], pks: Collection[Any], using: str, compared: Collection[Any] = ()
+) -> list[Values]:
+    """Lock related rows, and return the direct keys and `compared` fields of those that are stored.
 
-    The lock keeps other transactions from moving the row. Connected rows are locked after it, which is also
+    The lock keeps other transactions from moving a row. Connected rows are locked after it, which is also
     the order in a transaction that starts with `select_for_update()` on the related row.
     """
-    if not watches:
-        return {}
-    model = watches[0][1].model
-    pk = get_related_pk(model, instance)
-    if pk is None:
-        return None
-    needs_lock = any(watch.includes_saves and binding.reacts_to(UPDATED) for binding, watch in watches)
-    fields = compared | {key for binding, watch in watches if (key := get_direct_key(binding, watch))}
-    if not fields:
-        if needs_lock:
-            lock_row(model, pk, using)
-        return {}
+    fields = {*compared, *(key for binding, watch in watches if (key := get_direct_key(binding, watch)))}
     # MySQL needs the lock only for a comparison, which would otherwise miss a concurrent change.
     can_lock = bool(compared) or connections[using].features.has_select_for_no_key_update
-    return read_fields(model, pk, fields, using, lock=needs_lock and can_lock)
+    lock = can_lock and any(watch.includes_saves and binding.reacts_to(UPDATED) for binding, watch in watches)
+    stored = read_fields(watches[0][1].model, pks, fields, using, lock=lock) if fields or lock else []
+    return [*stored] if fields else [{}]
 
 
 def get_related_pk(model: type[Model], instance: Model) -> Any:
@@ -83,18 +75,33 @@ def _get_key_type(key: Any) -> type | None:
 
 
 def find_affected(
-    watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str, stored: Values | None = None
+    binding: Binding, watch: Watch, instance: Model, using: str, *, stored: Values | None
 ) -> list[Change]:
     """Return a change for each connected row that `instance` is related to. `stored` can save the query."""
-    found: list[Change] = []
-    for binding, watch in watches:
-        if (pk := get_related_pk(watch.model, instance)) is None:
-            continue
-        key = get_direct_key(binding, watch)
-        if key and stored and key in stored and (stored[key] is None or is_exact_value(key, stored[key])):
-            found += [] if stored[key] is None else [build_change(binding, watch, stored[key])]
-        else:
-            found += find_changes(binding, watch, watch.build_affected_filter(pk), using)
+    if (pk := get_related_pk(watch.model, instance)) is None:
+        return []
+    key = get_direct_key(binding, watch)
+    if key and stored and key in stored and (stored[key] is None or is_exact_value(key, stored[key])):
+        return [] if stored[key] is None else [build_change(binding, watch, stored[key])]
+    return find_changes(binding, watch, watch.build_affected_filter([pk]), using)
+
+
+def find_affected_by_deletion(
+    watches: list[tuple[Binding, Watch]], instances: list[Model], using: str
+) -> dict[tuple[Binding, Watch], list[Change]]:
+    """Lock related rows of one model, and return the changes that their deletion causes, by watch."""
+    found: dict[tuple[Binding, Watch], list[Change]] = {pair: [] for pair in watches}
+    model = watches[0][1].model
+    all_pks = [pk for instance in instances if (pk := get_related_pk(model, instance)) is not None]
+    for start in range(0, len(all_pks), _ROWS_PER_QUERY):
+        pks = all_pks[start : start + _ROWS_PER_QUERY]
+        rows = lock_and_read(watches, pks, using)
+        for (binding, watch), changes_of_watch in found.items():
+            if key := get_direct_key(binding, watch):
+                keys = {row[key] for row in rows} - {None}
+                changes_of_watch.extend(build_change(binding, watch, pk) for pk in keys)
+            else:
+                changes_of_watch.extend(find_changes(binding, watch, watch.build_affected_filter(pks), using))
     return found
 
 
@@ -109,27 +116,26 @@ def find_changes(binding: Binding, watch: Watch, condition: Q, using: str) -> li
 
 def build_change(binding: Binding, watch: Watch, pk: Any, instance: Model | None = None) -> Change:
     tolerated_as = None if binding.related else "many-to-many change"
-    if isinstance(watch, RowWatch) and watch.is_set_null:
+    if watch.is_for_tenant:
+        tolerated_as = "change of tenant"
+    elif isinstance(watch, RowWatch) and watch.updated_key:
         tolerated_as = "foreign key change"
     return Change(binding, pk, instance=instance, is_indirect=True, tolerated_as=tolerated_as)
 
 
-def prepare_changes(found: Iterable[Change], using: str) -> None:
+def prepare_changes(found: Iterable[Change], using: str, *, may_move: bool = False) -> None:
     for change in _sort_for_locking(found):
-        changes.prepare(change.binding, change.pk, using, change.instance)
+        changes.prepare(change.binding, change.pk, using, change.instance, may_move=may_move)
 
 
 def record_changes(found: Iterable[Change], using: str) -> None:
     for change in _sort_for_locking(found):
         changes.enqueue(change, using)
-        # A signal receiver in the project can change a relation while the row is being saved.
-        if not postpone(change, using):
-            changes.flush(change.binding, change.pk, using)
 
 
 def _sort_for_locking(found: Iterable[Change]) -> list[Change]:
     """Return one change for each binding and row. A fixed order keeps two single writes from deadlocking."""
     by_binding: dict[Binding, dict[Any, Change]] = {}
     for change in found:
-        by_binding.setdefault(change.binding, {})[change.pk] = change
+        by_binding.setdefault(change.binding, {}).setdefault(change.pk, change)
     return [by_pk[pk] for by_pk in by_binding.values() for pk in sorted(by_pk)]

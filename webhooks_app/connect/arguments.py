@@ -3,11 +3,13 @@
 from collections.abc import Callable, Mapping
 from typing import Any, TypedDict
 
+from django.db.models import Model
 from django.utils.functional import Promise
 
 from ..events import prepare
 from ..exceptions import InvalidEvent
 from ..pipeline.emitting.emit import Draft
+from ..pipeline.emitting.validation import clean_tenant
 from .bindings import Binding
 
 # An attribute path such as "customer.organization_id", or a function that takes the instance.
@@ -35,6 +37,11 @@ def omit_blank_subject(values: Mapping[str, Any]) -> Mapping[str, Any]:
     if isinstance(subject, str | Promise) and not subject:
         return {**values, "subject": None}
     return values
+
+
+def read_tenant(binding: Binding, row: Model) -> str:
+    """Return the ID of a row's tenant, or "" if it has none."""
+    return clean_tenant(binding.getters["tenant"](row)) or ""
 
 
 def prepare_draft(binding: Binding, event_type: str, values: Mapping[str, Any], using: str) -> Draft:

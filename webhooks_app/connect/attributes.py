@@ -80,9 +80,8 @@ class LoadedObject:
         }
         if not (is_cleared or copies):
             return self.instance
-        twin = _copy_instance(self.instance)
-        twin._state = copy.copy(twin._state)
-        set_relation_cache(twin, get_relation_cache(twin) | copies)
+        twin = copy_row(self.instance)
+        get_relation_cache(twin).update(copies)
         if is_cleared:
             twin.pk = self.pk
         return twin
@@ -147,6 +146,14 @@ def _list_attributes(instance: Model) -> Iterator[tuple[str, Any]]:
 @functools.cache
 def _get_django_attributes(model: Any) -> frozenset[str]:
     return frozenset({"_state", *_CACHES, *(field.attname for field in model._meta.concrete_fields)})
+
+
+def copy_row(instance: Model) -> Model:
+    """Return a shallow copy with its own cache of relations. `copy.copy()` would run the project's hooks."""
+    twin = _copy_instance(instance)
+    twin._state = copy.copy(twin._state)
+    set_relation_cache(twin, get_relation_cache(twin).copy())
+    return twin
 
 
 def _copy_instance(instance: Model) -> Model:

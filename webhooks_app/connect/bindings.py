@@ -3,15 +3,18 @@
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final, cast
 
 from django.db.models import Model
 
+from ..core.matching.debounce import get_row_key
 from ..db.schemas import get_schema
 from ..event_types.connections import connections
+from ..event_types.sources import list_read_attributes
 from .passwords import PasswordRemover
 from .relations import Watch, get_concrete_model
-from .serializers import SerializedRow, build_default_context, build_serializer, is_drf_serializer
+from .serializers import SerializedRow, build_serializer, is_drf_serializer
 from .suppression import is_suppressed
 
 CREATED: Final = "created"
@@ -51,6 +54,20 @@ class Binding:
         """Whether the events can have a tenant."""
         return "tenant" in self.getters
 
+    @cached_property
+    def tenant_field(self) -> Any:
+        """The column at which the path of `tenant` starts, or None if the tenant can depend on any column."""
+        path = self.declared.get("tenant")
+        name = path.partition(".")[0] if isinstance(path, str) else None
+        return next(
+            (key for key in self.model._meta.concrete_fields if name in (key.name, key.attname)), None
+        )
+
+    @cached_property
+    def follows_moves(self) -> bool:
+        """Whether a row that gets another tenant emits an event."""
+        return self.has_tenant and (UPDATED in self.events or {CREATED, DELETED} <= self.events.keys())
+
     @property
     def compares_states(self) -> bool:
         """Whether the event for a write depends on the row's state before that write."""
@@ -62,8 +79,9 @@ class Binding:
         return is_suppressed(self.model)
 
     def reacts_to(self, action: str) -> bool:
-        """Return whether a write can emit an event. An update can make a row meet or fail the condition."""
-        return action in self.events or (action == UPDATED and self.condition is not None)
+        """Return whether a write can emit an event. An update can also change who may see a row."""
+        can_change_receivers = self.condition is not None or self.follows_moves
+        return action in self.events or (action == UPDATED and can_change_receivers)
 
     def applies_to(self, model: type[Model]) -> bool:
         """Return whether the binding covers `model`, which is the connected model or a subclass."""
@@ -85,8 +103,15 @@ class Binding:
 
     def build_serializer(self) -> Any:
         """Return the DRF serializer without an instance, so that its fields can be inspected."""
-        context = build_default_context() if self.declared["absolute_urls"] else self.declared["context"]
-        return build_serializer(self.declared["serializer"], context)
+        return build_serializer(self.declared["serializer"], self.declared["context"])
+
+    @cached_property
+    def read_attributes(self) -> frozenset[str] | None:
+        """The attributes of the row that a declared serializer sends, or None if they are unknown."""
+        with suppress(Exception):  # The serializer can need a row or a context that only a save provides.
+            is_drf = is_drf_serializer(self.schema_class)
+            return list_read_attributes(self.build_serializer() if is_drf else self.schema_class) or None
+        return None
 
     def list_password_paths(self, source: Any = None) -> frozenset[str]:
         """Return the paths that the events omit, according to the serializer and a schema's `source`."""
@@ -100,6 +125,13 @@ class Binding:
     def identify_row(self, pk: Any, using: str) -> Hashable:
         """Return a key for the row that `pk` now names in this binding's table."""
         return self, pk, get_schema(self.model, using)
+
+    def get_row_key(self, pk: Any, using: str) -> str:
+        """Return the value that the row's outbox entries have in `row_key`."""
+        table = get_concrete_model(self.model)._meta.label_lower
+        if schema := get_schema(self.model, using):
+            table = f"{schema}.{table}"
+        return get_row_key(using, table, pk)
 
 
 registry = cast("dict[type[Model], Binding]", connections)

@@ -43,4 +43,3 @@ def emit_model_events(queryset: QuerySet[Any], action: str = UPDATED) -> None:
             ):
                 lock_row(binding.model, pk, using)
                 changes.enqueue(Change(binding, pk, action, is_explicit=True), using)
-                changes.flush(binding, pk, using)

@@ -1,13 +1,93 @@
-"""Serialize a row that is about to be deleted, and whose file or related objects may already be gone."""
+"""Serialize a row that is about to be deleted, and queue its event when it has been."""
 
+from collections.abc import Hashable
+from dataclasses import replace
 from typing import Any
 
 from django.db.models import FileField, Model
+from django.utils import timezone
 
+from . import changes, moves, observers
+from .announcements import log_deleted_event
 from .attributes import capture_attributes
-from .bindings import DELETED, Binding
+from .bindings import CREATED, DELETED, Binding
+from .entries import Entry, find_last_entry, list_entries, remember
+from .history import TransactionHistory
 from .instances import load_row
-from .snapshots import EXCLUDED, Occasion, Snapshot, suppress_serializer_errors, take_snapshot
+from .recording import Change, get_known_state
+from .snapshots import (
+    EXCLUDED,
+    Occasion,
+    Snapshot,
+    build_deleted_draft,
+    has_moved,
+    suppress_serializer_errors,
+    take_snapshot,
+)
+
+# The rows of one model that one `delete()` call removes.
+_batches: TransactionHistory[Entry] = TransactionHistory()
+
+
+def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashable) -> None:
+    """Serialize a row that is about to be deleted, while its relations still exist.
+
+    With multi-table inheritance, this function is called once for each of the instance's connected tables.
+    """
+    pk = binding.get_pk(instance)
+    if binding.is_suppressed:  # The writes outside the block still emit.
+        changes.flush_row(binding, pk, using)
+    discarded = changes.discard(binding, pk, using)
+    last = find_last_entry(binding, pk, using)
+    if last and last.is_deleting:
+        return
+    entry = Entry(binding, pk, EXCLUDED, binding.events.get(DELETED), is_deleting=True)
+    newest = next(list_entries(binding, pk, using), None)
+    # A child model and its parent can be connected to the same event type.
+    is_duplicate = newest and newest.is_deleting and newest.type == entry.type
+    is_unannounced = any(change.action == CREATED for change in discarded)
+    if entry.type and not (is_duplicate or is_unannounced or binding.is_suppressed):
+        entry.snapshot = take_deletion_snapshot(binding, instance, using)
+        if discarded and (known := get_known_state(binding, pk, using, last)):
+            entry.snapshot = _address_to_known_receivers(binding, known.last_included, entry.snapshot)
+    remember(entry, using)
+    _batches.add(using, batch, entry)
+
+
+def _address_to_known_receivers(binding: Binding, known: Snapshot, snapshot: Snapshot) -> Snapshot:
+    """Ignore a change of tenant or condition that no event has reported."""
+    if known.is_included == snapshot.is_included and not has_moved(known, snapshot):
+        return snapshot
+    if known.tenant == "" and snapshot.tenant:
+        return snapshot  # The tenant can come from an attribute that the earlier change did not have.
+    return replace(known, draft=build_deleted_draft(binding, known))
+
+
+def finish_deletions(binding: Binding, pk: Any, using: str, batch: Hashable) -> None:
+    """Queue the events of a batch of deleted rows, in the order in which their deletion started."""
+    last = find_last_entry(binding, pk, using)
+    if last is None or not last.is_deleting:
+        return
+    for entry in [*reversed(list(_batches.newest_first(using, batch))), last]:
+        if find_last_entry(entry.binding, entry.pk, using) is entry:
+            _finish_deletion(entry, using)
+
+
+def record_deletion(binding: Binding, pk: Any, snapshot: Snapshot, using: str) -> None:
+    """Queue the event of a row that was deleted without Django's `delete()`."""
+    if snapshot.draft is not None and "occurred_at" not in binding.getters:
+        snapshot.draft.occurred_at = timezone.now()  # It follows the event of a soft deletion's save.
+    _finish_deletion(Entry(binding, pk, snapshot), using)
+
+
+def _finish_deletion(entry: Entry, using: str) -> None:
+    deleted = Entry(entry.binding, entry.pk, EXCLUDED, is_deleted=True, is_removed=entry.is_deleting)
+    remember(deleted, using)
+    observers.note(deleted, using)
+    moves.set_earlier_state(entry.binding, entry.pk, using, None)
+    if entry.snapshot.draft is not None:
+        changes.enqueue(Change(entry.binding, entry.pk, DELETED, draft=entry.snapshot.draft), using)
+        log_deleted_event(entry.binding, entry.pk, using)
 
 
 def take_deletion_snapshot(binding: Binding, instance: Model, using: str) -> Snapshot:

@@ -1,11 +1,22 @@
-"""Report a changed row that gets no event, because the database hides it when the event is written."""
+"""Keep the events of rows that the database shows only in some states of a session, as with row security.
+
+Waiting events are written before a statement that can change that state. A row that is hidden anyway is
+logged.
+"""
 
 import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cached_property
 from typing import Any, Final
 
 from django.db import connections
 from django.db.models import Model
 
+from ..core.statements import may_change_session
+from ..db.broken_transactions import is_broken
+from ..db.schemas import get_active_tenant
+from .bindings import registry
 from .history import TransactionHistory
 from .relations import get_concrete_model
 
@@ -21,11 +32,74 @@ _FIND_HIDING_TABLE: Final = """
         AND (row_security_active(own.oid) OR own.relkind = 'v' OR namesake.oid <> own.oid)
     LIMIT 1
 """
+# A serializer can read any table, so any policy counts.
+_FIND_POLICY_OR_VIEW: Final = """
+    SELECT 1
+    WHERE EXISTS (SELECT 1 FROM pg_policy)
+        OR EXISTS (
+            SELECT 1
+            FROM unnest(%s::text[]) AS name
+            JOIN pg_class ON pg_class.oid = to_regclass(name)
+            WHERE relkind = 'v'
+        )
+"""
 
 # The primary keys that the transaction has logged for each model.
 _logged_keys: TransactionHistory[Any] = TransactionHistory()
 # Whether the database can hide each model's rows. A transaction asks once, however many rows are missing.
 _hiding_models: TransactionHistory[bool] = TransactionHistory()
+
+
+class SessionWatch:
+    """An execute wrapper that calls `flush` before each statement that can hide rows from the session."""
+
+    def __init__(self, using: str, flush: Callable[[], None]) -> None:
+        self._using = using
+        self._flush = flush
+        self._is_paused = False
+
+    def start(self) -> None:
+        connection: Any = connections[self._using]
+        if connection.vendor == "postgresql":
+            # `execute_wrapper()` removes the last wrapper, so its block need not be nested with this one.
+            connection.execute_wrappers.insert(0, self)
+
+    def stop(self) -> None:
+        wrappers: list[Any] = connections[self._using].execute_wrappers
+        if self in wrappers:
+            wrappers.remove(self)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Ignore the statements of a block."""
+        was_paused = self._is_paused
+        self._is_paused = True
+        try:
+            yield
+        finally:
+            self._is_paused = was_paused
+
+    def __call__(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
+        if not self._is_paused and self._can_hide_rows(str(sql)):
+            self._flush()
+        return execute(sql, *arguments)
+
+    def _can_hide_rows(self, sql: str) -> bool:
+        if not may_change_session(sql) or "webhooks_app_" in sql or is_broken(connections[self._using]):
+            return False
+        if "search_path" in sql.lower():
+            return (
+                get_active_tenant(self._using) is None
+            )  # The schema of django-tenants is kept with each row.
+        return self._depends_on_session
+
+    @cached_property
+    def _depends_on_session(self) -> bool:
+        connection = connections[self._using]
+        tables = [connection.ops.quote_name(model._meta.db_table) for model in registry]
+        with self.paused(), connection.cursor() as cursor:
+            cursor.execute(_FIND_POLICY_OR_VIEW, [tables])
+            return cursor.fetchone() is not None
 
 
 def report_missing_row(model: type[Model], pk: Any, using: str) -> None:
@@ -40,8 +114,7 @@ def report_missing_row(model: type[Model], pk: Any, using: str) -> None:
     is_last = len(logged_keys) + 1 == MAX_LOGGED_ROWS
     logger.warning(
         "The change of %s %r has no event, because the row could not be read. If a row security policy or "
-        "the search path hides it, use one transaction for each tenant, and keep the tenant's parameters "
-        "until that transaction has ended.%s",
+        "the search path hides it, change the tenant only with cursor.execute() on Django's connection.%s",
         model._meta.label,
         pk,
         " Further rows of this model and transaction are not logged." if is_last else "",

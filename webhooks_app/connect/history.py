@@ -4,20 +4,16 @@ Django has no transaction-local storage, but it discards `on_commit()` callbacks
 Each value is therefore paired with a callback. The value is valid while the callback is still registered.
 """
 
-import logging
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
-from django.db import connections, transaction
+from django.db import connections
 
-from .. import conf
 from ..db.broken_transactions import count_watched_blocks, is_broken
 from .internals import transactions
-
-logger = logging.getLogger("webhooks_app.pipeline")
 
 T = TypeVar("T")
 # The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
@@ -62,10 +58,9 @@ class _State(Generic[T]):
         position = transactions.count_callbacks(connection)
         self.marker = _Marker(release_values, position, transactions.count_savepoints(connection))
         connection.on_commit(release_values)
-        if defers_every_transaction():
-            # After a direct call of `savepoint_rollback()`, a waiting save would otherwise emit although it
-            # was undone, and an event that `emit()` has written early would be lost.
-            transactions.tie_last_callback_to_all_savepoints(connection)
+        # After a direct call of `savepoint_rollback()`, a waiting save would otherwise emit although it was
+        # undone, and an event that `emit()` has written early would be lost.
+        transactions.tie_last_callback_to_all_savepoints(connection)
         return self.marker
 
     def list_entries(self, connection: Any, key: Hashable) -> list[tuple[T, _Marker]]:
@@ -106,12 +101,6 @@ class TransactionHistory(Generic[T]):
         return state
 
 
-def defers_every_transaction() -> bool:
-    """Return the setting DEFER_MODEL_EVENTS. An invalid value fails model events, not every transaction."""
-    settings, _ = conf.load()
-    return settings.DEFER_MODEL_EVENTS
-
-
 def is_in_transaction(using: str) -> bool:
     """Return whether a history would keep a value that is added now."""
     return _identify_outermost_block(connections[using]) is not None
@@ -129,26 +118,6 @@ def is_abandoned(using: str) -> bool:
         return False
     blocks = transactions.get_blocks(connection)[count_watched_blocks(connection) :]
     return any(map(transactions.wants_savepoint, blocks))
-
-
-@contextmanager
-def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterator[None]:
-    """Call `record` after a write, even if a signal receiver raised, because the project can still commit."""
-    try:
-        yield
-    except Exception:
-        if connections[using].in_atomic_block and not transaction.get_rollback(using):
-            with suppress(Exception):  # The project must see the first error.
-                record()
-        raise
-    if not is_abandoned(using):
-        record()
-    elif transaction.get_rollback(using):
-        transaction.on_commit(_report_forced_commit, using=using)
-
-
-def _report_forced_commit() -> None:
-    logger.error("Model events may be lost, because set_rollback(False) let a broken transaction commit.")
 
 
 @contextmanager

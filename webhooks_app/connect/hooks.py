@@ -9,7 +9,7 @@ from django.db.models.signals import ModelSignal, class_prepared
 from django.dispatch import receiver
 
 from ..pipeline.emitting.sequences import with_subclasses
-from .internals.signals import list_receivers
+from .internals.signals import list_receivers, run_first
 
 _listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
 _own_receivers: list[Callable[..., None]] = []
@@ -37,7 +37,9 @@ def _connect_subclass(sender: type[Model], **_: Any) -> None:
 
 
 def wrap(model: type[Model], name: str, around: Callable[..., Any]) -> None:
-    """Replace the method `name` of `model` with `around(model, instance, method, *args, **kwargs)`.
+    """Replace the method `name` of `model` with `around(instance, method, *args, **kwargs)`.
+
+    `around` is called once, even if an instance inherits the method from several wrapped classes.
 
     Signals cannot be used to run a save in a transaction. Django sends no signal when a save fails, so the
     transaction would never be closed.
@@ -51,9 +53,25 @@ def wrap(model: type[Model], name: str, around: Callable[..., Any]) -> None:
     def wrapper(self: Any, *args: Any, **kwargs: Any) -> Any:
         # An inherited method is looked up on each call, because the parent can be wrapped later.
         method = own_method.__get__(self) if own_method else getattr(super(model, self), name)
-        return around(model, self, method, *args, **kwargs)
+        if type(self) is not model and list_wrapped(type(self), name)[0] is not model:
+            return method(*args, **kwargs)
+        return around(self, method, *args, **kwargs)
 
     setattr(model, name, wrapper)
+
+
+def list_wrapped(model: type[Model], name: str) -> list[type[Model]]:
+    """Return the classes among `model` and its bases whose method `name` is wrapped, nearest first."""
+    return [cls for cls in model.__mro__ if (cls, name) in _wrapped_methods]
+
+
+def precede_others(signal: ModelSignal, sender: type[Model], function: Callable[..., None]) -> None:
+    """Let `function` run before the receivers that `listen()` has not connected."""
+    receivers = list_receivers(signal, sender)
+    if function in receivers and any(
+        other not in _own_receivers for other in receivers[: receivers.index(function)]
+    ):
+        run_first(signal, function)
 
 
 def has_other_receivers(signal: ModelSignal, sender: type[Model]) -> bool:

@@ -24,11 +24,14 @@ def get_database(instance: Model, arguments: dict[str, Any]) -> str:
 
 def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> Model | None:
     """Read a row. Return None if it does not exist."""
-    if lock:
-        lock_row(model, pk, using)
+    locks_in_statement = lock and connections[using].features.has_select_for_no_key_update
     with read_from(using):  # A manager can make further queries, for example to find a subclass.
-        if _has_fixed_statement(model) and (statement := _compile_statement(model, using)):
+        if _has_fixed_statement(model) and (
+            statement := _compile_statement(model, using, locks_in_statement)
+        ):
             return _run_statement(statement, model, pk, using)
+        if lock:
+            lock_row(model, pk, using)
         # A project's base manager can hide rows.
         for rows in (model._base_manager.using(using), QuerySet(model, using=using)):
             for instance in rows.filter(pk=pk).order_by()[:1]:
@@ -44,15 +47,14 @@ def lock_row(model: type[Model], pk: Any, using: str) -> None:
 
 
 def read_fields(
-    model: type[Model], pk: Any, fields: Collection[Any], using: str, *, lock: bool
-) -> dict[Any, Any] | None:
-    """Return the stored value of each field, or None if the row does not exist."""
-    rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk=pk).order_by()
+    model: type[Model], pks: Collection[Any], fields: Collection[Any], using: str, *, lock: bool
+) -> list[dict[Any, Any]]:
+    """Return the stored value of each field, for each row that exists. Rows are locked in a fixed order."""
+    rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk__in=pks).order_by(model._meta.pk.attname)
     if lock:
         rows = rows.select_for_update(no_key=connections[using].features.has_select_for_no_key_update)
-    for values in rows.values_list(*(field.attname for field in fields)):
-        return dict(zip(fields, values, strict=True))
-    return None
+    found = rows.values_list("pk", *(field.attname for field in fields))
+    return [dict(zip(fields, values, strict=True)) for _, *values in found]
 
 
 def _has_fixed_statement(model: type[Model]) -> bool:
@@ -65,10 +67,10 @@ def _has_fixed_statement(model: type[Model]) -> bool:
 
 
 @cache
-def _compile_statement(model: Any, using: str) -> Statement | None:
+def _compile_statement(model: Any, using: str, is_locking: bool) -> Statement | None:
     """Return None if the query has other parameters than the primary key."""
     rows: QuerySet[Model] = QuerySet(model).filter(pk=RawSQL("%s", [None])).order_by()
-    statement = compile_queryset(rows, using)
+    statement = compile_queryset(rows.select_for_update(no_key=True) if is_locking else rows, using)
     return statement if len(statement.parameters) == 1 else None
 
 

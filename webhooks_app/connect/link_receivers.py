@@ -1,19 +1,19 @@
 """Detect changes to the links of many-to-many relations."""
 
-from collections.abc import Collection
 from typing import Any, Final
 
 from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed
 
-from . import changes
+from . import hooks
 from .affected import build_change, find_changes, prepare_changes, record_changes
 from .bindings import Binding, get_bindings, get_watches
-from .history import is_abandoned
+from .history import is_abandoned, is_in_transaction
 from .instances import get_database
 from .internals.signals import run_last
 from .recording import Change
 from .relations import LinkWatch
+from .transactions import ensure_transaction
 
 # Attributes that are stored on `instance._state` to pass information from one signal to the next.
 _IS_FIXTURE: Final = "webhooks_is_fixture"
@@ -28,16 +28,33 @@ def mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
     vars(instance._state)[_IS_FIXTURE] = raw
 
 
-def on_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:
-    run_last(m2m_changed, sender, on_m2m_changed)
+def before_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:
+    """The first receiver. It queues a change that has been made, so that it precedes the others' events."""
+    if _is_handled_first(instance, action, details):
+        _handle(sender, instance, action, details)
+
+
+def after_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:
+    """The last receiver. It prepares a change, or records one that has no transaction."""
+    if not _is_handled_first(instance, action, details):
+        hooks.precede_others(m2m_changed, sender, before_m2m_changed)
+        run_last(m2m_changed, sender, after_m2m_changed)
+        _handle(sender, instance, action, details)
+
+
+def _is_handled_first(instance: Model, action: str, details: dict[str, Any]) -> bool:
+    """Django's managers send this signal inside a transaction, but third-party managers may not."""
+    return action.startswith("post_") and is_in_transaction(get_database(instance, details))
+
+
+def _handle(sender: type[Model], instance: Model, action: str, details: dict[str, Any]) -> None:
     using = get_database(instance, details)
     state = vars(instance._state)
     other_pks = details["pk_set"]
     # `pk_set` is None for clear(). It is empty if the call changes no links.
     if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks) or is_abandoned(using):
         return
-    # Django's managers send this signal inside a transaction, but third-party managers may not.
-    with changes.ensure_transaction(using):
+    with ensure_transaction(using):
         state_key = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
         if action in ("post_remove", "post_clear"):
             record_changes(state.pop(state_key, ()), using)
@@ -69,9 +86,8 @@ def _find_linked(
         if is_source and (watch.is_django_field or isinstance(instance, watch.field.model)):
             found += _find_source_changes(binding, watch, instance, using)
         if watch.is_django_field and (not is_source or watch.field.remote_field.symmetrical):
-            if is_source and action == "post_add" and through._meta.auto_created:
-                _add_mirror_links(watch, instance, other_pks, using)
-            if action == "pre_add":
+            # Django adds the reverse links of a symmetrical relation after its last signal.
+            if action == "pre_add" or (is_source and action == "post_add"):
                 condition = Q(**{f"{watch.prefix}pk__in": other_pks})
             else:
                 condition = watch.build_linked_filter(instance, other_pks)
@@ -85,10 +101,3 @@ def _find_source_changes(binding: Binding, watch: LinkWatch, instance: Model, us
     if binding not in get_bindings(instance._meta.model):
         return []
     return [build_change(binding, watch, binding.get_pk(instance), instance)]
-
-
-def _add_mirror_links(watch: LinkWatch, instance: Model, other_pks: Collection[Any], using: str) -> None:
-    """Insert the reverse links of a symmetrical relation, which Django adds only after its last signal."""
-    source, target = watch.foreign_key_names
-    links = [watch.model(**{f"{source}_id": other_pk, target: instance}) for other_pk in other_pks]
-    watch.model._base_manager.using(using).bulk_create(links, ignore_conflicts=True)

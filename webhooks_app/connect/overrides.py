@@ -13,7 +13,6 @@ from typing import NamedTuple
 from django.db import connections
 from django.db.models import Model
 
-from . import changes
 from .attributes import has_related_rows_in_memory
 from .internals.transactions import get_blocks
 
@@ -35,28 +34,27 @@ _calls: ContextVar[tuple[_Call, ...]] = ContextVar("webhooks_save_calls", defaul
 
 
 @contextmanager
-def track_override(instance: Model) -> Iterator[None]:
-    """Mark an overridden `save()` as in progress."""
+def track_override(instance: Model) -> Iterator[ExitStack]:
+    """Mark an overridden `save()` as in progress, and return the contexts that end with it."""
     depths = {
         connection.alias: len(get_blocks(connection)) for connection in connections.all(initialized_only=True)
     }
     with ExitStack() as stack:
         token = _calls.set((*_calls.get(), _Call(instance, depths, stack)))
         try:
-            yield
+            yield stack
         finally:
             _calls.reset(token)
 
 
-def defer_until_save_returns(instance: Model, using: str) -> None:
-    """If `instance` has related rows in memory, run the rest of its `save()` like `defer_model_events()`."""
+def get_stack_of_override(instance: Model, using: str) -> ExitStack | None:
+    """Return the contexts that end with `save()`, if `instance` has related rows in memory."""
     for call in _calls.get():
         # A block that `save()` has opened itself would end before ours.
         is_same_block = call.depths.get(using, 0) == len(get_blocks(connections[using]))
         if call.instance is instance and is_same_block and has_related_rows_in_memory(instance):
-            call.stack.enter_context(changes.ensure_transaction(using))
-            call.stack.enter_context(changes.defer(using))
-            return
+            return call.stack
+    return None
 
 
 def is_storing_related_rows() -> bool:

@@ -3,30 +3,34 @@
 The package docstring defines connected rows, bindings, watches and links.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from django.db.models import Model
 from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete, pre_save
 
-from . import hooks
+from .. import events
+from . import collectors, hooks, transactions
 from .bindings import CREATED, UPDATED, Binding
-from .deletion_receivers import on_post_delete, on_pre_delete, on_related_post_delete, on_related_pre_delete
+from .deletion_receivers import after_post_delete, before_post_delete, on_pre_delete, on_related_pre_delete
 from .internals.models import DO_UPDATE, SAVE_TABLE
-from .link_receivers import mark_fixture, on_m2m_changed
-from .related_saves import around_update
+from .link_receivers import after_m2m_changed, before_m2m_changed, mark_fixture
 from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
-from .save_receivers import around_overridden_save, around_write
+from .save_receivers import around_link_deletion, around_overridden_save, around_save
 from .saves import around_table_write, on_post_save
+from .writes import around_update, before_emit, before_post_save, on_pre_save
 
 
 def watch_model(binding: Binding) -> None:
     """Start detecting saves and deletions of the connected model."""
-    hooks.listen(get_concrete_model(binding.model), pre_delete, on_pre_delete)
-    hooks.listen(get_concrete_model(binding.model), post_delete, on_post_delete)
+    transactions.install()
+    events.before_emit.add(before_emit)
+    _listen_to_deletions(get_concrete_model(binding.model), on_pre_delete)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
         _wrap_saves(binding.model)
         hooks.wrap(binding.model, SAVE_TABLE, around_table_write)
         hooks.listen(binding.model, post_save, on_post_save)
+    if binding.follows_moves:
+        hooks.wrap(binding.model, DO_UPDATE, around_update)
 
 
 def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
@@ -36,21 +40,29 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
             continue
         binding.watches.append(watch)
         if isinstance(watch, LinkWatch):
-            m2m_changed.connect(on_m2m_changed, sender=watch.model)
+            hooks.listen(watch.model, m2m_changed, before_m2m_changed)
+            hooks.listen(watch.model, m2m_changed, after_m2m_changed)
             hooks.listen(watch.field.model, pre_save, mark_fixture)
         if watch.includes_saves:
             _wrap_saves(watch.model)
         if isinstance(watch, RowWatch) and watch.keys:
             hooks.wrap(watch.model, DO_UPDATE, around_update)
         if watch.model._meta.auto_created:
-            # Admin inlines delete these links directly, and Django sends no signals for them.
-            hooks.wrap(watch.model, "delete", around_write)
+            hooks.wrap(watch.model, "delete", around_link_deletion)  # Admin inlines call it.
         else:
-            hooks.listen(watch.model, pre_delete, on_related_pre_delete)
-            hooks.listen(watch.model, post_delete, on_related_post_delete)
+            collectors.install()
+            _listen_to_deletions(watch.model, on_related_pre_delete)
+
+
+def _listen_to_deletions(model: type[Model], pre_delete_receiver: Callable[..., None]) -> None:
+    hooks.listen(model, pre_delete, pre_delete_receiver)
+    hooks.listen(model, post_delete, before_post_delete)
+    hooks.listen(model, post_delete, after_post_delete)
 
 
 def _wrap_saves(model: type[Model]) -> None:
-    hooks.wrap(model, "save_base", around_write)
+    hooks.wrap(model, "save_base", around_save)
+    hooks.listen(model, pre_save, on_pre_save)
+    hooks.listen(model, post_save, before_post_save)
     if model.save is not Model.save:
         hooks.wrap(model, "save", around_overridden_save)

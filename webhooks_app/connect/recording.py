@@ -1,45 +1,38 @@
-"""Write the events of connected rows, and keep them current until their transaction commits.
+"""Decide which events a change of a connected row needs, and write them.
 
-Django has no hook before a commit. Unless it is deferred, an event is therefore written when its row is
-saved, and its data is replaced whenever a relation changes later in the same transaction. Workers see only
-the final version.
+An event that is written before its transaction ends has its data replaced if a relation changes later.
+Workers see only the final version.
 
 An event is written only while its row is locked, so concurrent transactions write a row's events in the order
 of their commits.
-
-If the model's database has no outbox and is neither PostgreSQL nor SQLite, the event is instead written to
-the app's database after the commit.
 """
 
 import logging
-from collections.abc import Hashable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import transaction
 from django.db.models import Model
-from django.utils import timezone
 
-from ..conf import InvalidSetting, current, require_valid
-from ..core.json.numbers import loads_exact
-from ..db.routers import SUPPORTED_VENDORS
-from ..db.schemas import get_schema
-from ..events import record_drafts
-from ..pipeline.emitting.emit import Draft, replace_data, serialize
-from ..pipeline.emitting.sequences import base_model
-from ..runtime.ids import new_id
+from ..pipeline.emitting.emit import Draft
+from . import moves, observers
 from .announcements import log_deleted_event
 from .attributes import NO_ATTRIBUTES, Attributes, capture_attributes
-from .bindings import CREATED, DELETED, UPDATED, Binding
-from .deletions import take_deletion_snapshot
+from .bindings import CREATED, UPDATED, Binding
+from .contexts import Variables, capture_variables, run_with_variables
+from .entries import Entry, find_last_entry, remember
 from .hidden_rows import report_missing_row
 from .history import TransactionHistory
 from .instances import load_row
-from .relations import get_concrete_model
+from .outbox import amend_event, write_event, writes_after_commit
 from .snapshots import (
     EXCLUDED,
+    FATAL_ERRORS,
     Occasion,
     Snapshot,
+    build_deleted_draft,
+    has_moved,
     is_unchanged,
     suppress_serializer_errors,
     take_snapshot,
@@ -47,16 +40,6 @@ from .snapshots import (
 )
 
 logger = logging.getLogger("webhooks_app.pipeline")
-
-# The settings that `_write_after_commit()` reads. An error at that time would lose the event.
-_SETTINGS_AFTER_COMMIT = (
-    "DATABASE",
-    "OUTBOX_DATABASES",
-    "QUEUE",
-    "REQUIRE_ATOMIC",
-    "SUBJECT_SEQUENCES",
-    "TRACING",
-)
 
 
 @dataclass(slots=True)
@@ -68,9 +51,10 @@ class Change:
         is_indirect: Whether the change updates the row's last event in this transaction, if there is one.
         is_recheck: Whether it is unknown if anything changed, because signal receivers ran after the event.
         is_explicit: Whether the project asked for the event with `emit_model_events()`.
-        is_final: Whether no signal receiver runs after the event is written.
-        is_deferred: Whether the change was queued in a deferred block.
         tolerated_as: A description of the change, if an error from the serializer must not make it fail.
+        variables: The context variables of the write.
+        draft: The event of a deletion, which was serialized while the row existed.
+        position: The change's number among those that its transaction has queued, starting at 1.
     """
 
     binding: Binding
@@ -80,10 +64,11 @@ class Change:
     is_indirect: bool = False
     is_recheck: bool = False
     is_explicit: bool = False
-    is_final: bool = False
-    is_deferred: bool = False
     tolerated_as: str | None = None
     attributes: Attributes = NO_ATTRIBUTES
+    variables: Variables = field(default_factory=capture_variables)
+    draft: Draft | None = None
+    position: int = 0
 
     def capture_attributes(self) -> Attributes:
         """Return the attributes that the instance had when this method was first called."""
@@ -91,39 +76,6 @@ class Change:
             self.attributes = capture_attributes(self.instance)
             self.instance = None
         return self.attributes
-
-
-@dataclass(slots=True)
-class _Entry:
-    """The state of a row as receivers know it, and the event that reports this state, if any."""
-
-    binding: Binding
-    pk: Any
-    snapshot: Snapshot
-    type: str | None = None
-    attributes: Attributes = NO_ATTRIBUTES
-    # The row before an "updated" event, if that is known.
-    before: Snapshot | None = None
-    # The ID of the outbox entry whose data can still be replaced, or None if there is no such entry.
-    event_id: str | None = None
-    # Whether a relation changed after the data was serialized. This applies only to an event that is written
-    # after the commit, which then serializes the row again.
-    is_stale: bool = False
-    occasion: Occasion = Occasion.OTHER
-    # Whether Django is deleting the row. The snapshot is then that of the event that is still to be written.
-    is_deleting: bool = False
-    # Whether the deletion has ended. After a soft deletion, the row is still stored.
-    is_deleted: bool = False
-    # Whether Django's `delete()` has removed the row.
-    is_removed: bool = False
-
-    def take_new_snapshot(self, using: str) -> Snapshot:
-        row = load_row(self.binding.model, self.pk, using)
-        if row is None or self.type is None:
-            return EXCLUDED
-        return take_snapshot(
-            self.binding, row, using, [self.type], attributes=self.attributes, occasion=self.occasion
-        )
 
 
 @dataclass
@@ -139,37 +91,19 @@ class _Failure:
 
     def report(self) -> None:
         if not self.is_resolved:
-            logger.error(
-                "No event includes the %s of %s %s, because it could not be serialized.",
-                *(self.change.tolerated_as, self.change.binding.model._meta.label, self.change.pk),
-                exc_info=self.error,
-            )
+            log_lost_change(self.change, self.error)
 
 
-_history: TransactionHistory[_Entry] = TransactionHistory()
 _failures: TransactionHistory[_Failure] = TransactionHistory()
-# The rows of one model that one `delete()` call removes.
-_deletion_batches: TransactionHistory[_Entry] = TransactionHistory()
 
 
-def _build_row_key(binding: Binding, pk: Any, using: str) -> Hashable:
-    """Return a key that identifies a row regardless of the class through which it was loaded."""
-    return base_model(binding.model), pk, get_schema(binding.model, using)
-
-
-def _remember(entry: _Entry, using: str) -> None:
-    _history.add(using, _build_row_key(entry.binding, entry.pk, using), entry)
-
-
-def _find_last_entry(binding: Binding, pk: Any, using: str, *, any_table: bool = False) -> _Entry | None:
-    """With `any_table`, include the events that a parent or child model emitted in place of `binding`."""
-    table = get_concrete_model(binding.model)
-    for entry in _history.newest_first(using, _build_row_key(binding, pk, using)):
-        if get_concrete_model(entry.binding.model) is table:
-            return entry
-        if any_table and entry.type in binding.events.values():
-            return entry
-    return None
+def log_lost_change(change: Change, error: Exception) -> None:
+    """Report a tolerated change that is committed without an event."""
+    logger.error(
+        "No event includes the %s of %s %s, because it could not be serialized.",
+        *(change.tolerated_as, change.binding.model._meta.label, change.pk),
+        exc_info=error,
+    )
 
 
 def prepare_change(
@@ -177,9 +111,9 @@ def prepare_change(
 ) -> None:
     """Lock a row and remember its state before a write, unless that is known.
 
-    `is_waiting` means that the row has a deferred change, which the state then already includes.
+    `is_waiting` means that the row has a queued change, which the state then already includes.
     """
-    if _find_last_entry(binding, pk, using):
+    if find_last_entry(binding, pk, using):
         return
     row = load_row(binding.model, pk, using, lock=True)
     if row is None:
@@ -191,32 +125,28 @@ def prepare_change(
         snapshot = take_snapshot(
             binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
         )
-        _remember(_Entry(binding, pk, replace(snapshot, has_waiting_change=is_waiting)), using)
+        remember(Entry(binding, pk, replace(snapshot, has_waiting_change=is_waiting)), using)
 
 
-def has_open_event(binding: Binding, pk: Any, using: str) -> bool:
-    """Return whether the row has an event in this transaction that a relation change would update."""
-    last = _find_last_entry(binding, pk, using, any_table=True)
-    return last is not None and last.event_id is not None
-
-
-def is_being_deleted(binding: Binding, pk: Any, using: str) -> bool:
-    """Return whether a `delete()` call that is in progress removes the row."""
-    last = _find_last_entry(binding, pk, using, any_table=True)
-    return last is not None and last.is_deleting
+def get_known_state(binding: Binding, pk: Any, using: str, last: Entry | None) -> Snapshot | None:
+    """Return the row as it was before its waiting changes, or None if that is unknown."""
+    if binding.compares_states:
+        return last.snapshot if last else None
+    return moves.get_earlier_state(binding, pk, using) if binding.follows_moves else None
 
 
 def record_change(change: Change, using: str, *, is_locked: bool = False) -> bool:
     """Emit or update the event for a change. Return whether a new event shows the stored row.
 
-    A project does not expect its serializer to run for a change that it did not list in `related`, for
-    example halfway through `set()`. An error from the serializer does not make such a change fail. The error
-    is logged on commit, unless the row was serialized successfully later in the transaction.
+    A project does not expect its serializer to run for a change that it did not list in `related`. An error
+    from the serializer does not make such a change fail. The error is logged on commit, unless the row was
+    serialized successfully later in the transaction.
     """
     try:
-        return _record_change(change, using, is_locked=is_locked)
+        record = partial(_record_change, change, using, is_locked=is_locked)
+        return run_with_variables(change.variables, record)
     except Exception as error:
-        if change.tolerated_as is None or isinstance(error, DatabaseError | InterfaceError | InvalidSetting):
+        if change.tolerated_as is None or isinstance(error, FATAL_ERRORS):
             raise
         failure = _Failure(change, error)
         _failures.add(using, change.binding.identify_row(change.pk, using), failure)
@@ -226,11 +156,12 @@ def record_change(change: Change, using: str, *, is_locked: bool = False) -> boo
 
 def _record_change(change: Change, using: str, *, is_locked: bool) -> bool:
     binding = change.binding
-    last = _find_last_entry(binding, change.pk, using, any_table=change.is_indirect)
+    if change.draft is not None:
+        _write_event(Entry(binding, change.pk, EXCLUDED), change.draft, using)
+        return False
+    last = find_last_entry(binding, change.pk, using, any_table=change.is_indirect)
     if last and last.is_deleting:
-        if change.action != CREATED:
-            return False
-        _finish_deletion(last, using)  # A `post_delete` receiver has inserted the row again.
+        return False
     if change.is_indirect and last and last.type and _amend_event(last, using):
         return False
     if change.is_recheck and not _needs_recheck(binding, last):
@@ -245,28 +176,26 @@ def _record_change(change: Change, using: str, *, is_locked: bool) -> bool:
         if _expects_row(change, last):
             report_missing_row(binding.model, change.pk, using)
         return False
-    known = last.snapshot if last and binding.compares_states else None
-    before = EXCLUDED if change.action == CREATED else known
-    return _write_transition(change, row, before, using)
+    before = EXCLUDED if change.action == CREATED else get_known_state(binding, change.pk, using, last)
+    return write_transition(change, row, before, using)
 
 
-def _expects_row(change: Change, last: _Entry | None) -> bool:
+def _expects_row(change: Change, last: Entry | None) -> bool:
     """Return whether a change loses its event if its row cannot be read."""
     if last and last.is_removed:
         return change.action == CREATED  # A signal receiver can save a row that is being deleted.
-    # A related row can be inserted before the row that it refers to.
-    return not change.is_recheck and (change.is_deferred or not change.is_indirect)
+    return not change.is_recheck
 
 
-def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
+def _needs_recheck(binding: Binding, last: Entry | None) -> bool:
     """Return False if the save emitted nothing for a reason that later writes cannot alter."""
     if last is None or last.is_deleted:
         return False
     return binding.compares_states if last.type is None else last.event_id is not None
 
 
-def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> bool:
-    """Write the event that takes receivers from `before`, which is None if unknown, to the stored row.
+def write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> bool:
+    """Write the events that take receivers from `before`, which is None if unknown, to the stored row.
 
     Return whether there is now a new event with the row's data. One with a used `event_id` is discarded.
     """
@@ -277,128 +206,73 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     occasion = Occasion.OTHER if change.is_indirect else Occasion.SAVE
     attributes = change.capture_attributes()
     event_types = [event_type] if event_type else []
-    snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, occasion=occasion)
-    old_draft = before.draft if before else None
-    if before and before.with_deleted_object and not (snapshot.is_included or snapshot.with_deleted_object):
-        old_draft = before.with_deleted_object.draft  # The row now fails the condition with the object too.
-    entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
-    if snapshot.draft is not None:
-        if not change.is_explicit and is_unchanged(binding, before, snapshot):
-            return False
+    take = partial(take_snapshot, binding, row, using, attributes=attributes, occasion=occasion)
+    try:
+        snapshot = take(event_types)
+    except Exception as error:
+        is_tolerated = change.tolerated_as and not isinstance(error, FATAL_ERRORS)
+        if not (is_tolerated and before and before.tenant and take([]).tenant == ""):
+            raise
+        _leave_tenant(
+            change, before, using
+        )  # The row has lost its tenant, and has no valid event without it.
+        return False
+    if before and has_moved(before, snapshot):
+        _leave_tenant(change, before, using)
+        # The first instance has the objects that the serializer has loaded and changed.
+        return write_transition(change, load_row(binding.model, change.pk, using) or row, EXCLUDED, using)
+    entry = Entry(binding, change.pk, snapshot, None, attributes, change.variables, before, occasion=occasion)
+    if snapshot.draft is not None and (change.is_explicit or not is_unchanged(binding, before, snapshot)):
         entry.type = event_type
         _write_event(entry, with_previous_values(binding, snapshot.draft, before, snapshot), using)
-    elif snapshot.is_included and old_draft is not None:
+    elif snapshot.is_included and (snapshot.draft is not None or (before and before.draft is not None)):
+        observers.note(entry, using)
         return False  # No event was due, so receivers still have the earlier state.
-    elif old_draft is not None and DELETED in binding.events:
-        # The row no longer meets the condition, so the event has the last data that did.
-        draft = replace(old_draft, type=binding.events[DELETED], event_id=None, occurred_at=timezone.now())
-        _write_event(_Entry(binding, change.pk, EXCLUDED), draft, using)
-        log_deleted_event(binding, change.pk, using)
-    if not binding.compares_states:
-        entry.snapshot = Snapshot(is_included=True)  # A long transaction must not accumulate all its data.
-    if binding.compares_states or binding.watches or not change.is_final:
-        _remember(entry, using)
-    return entry.event_id is not None or (entry.type is not None and _writes_after_commit(using))
+    elif before and not snapshot.is_included:
+        # The row can fail the condition only because its loaded object was deleted, which emitted nothing.
+        _write_departure(change, before if snapshot.with_deleted_object else before.last_included, using)
+    _remember_reported(entry, using)
+    return entry.event_id is not None or (entry.type is not None and writes_after_commit(using))
 
 
-def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashable) -> None:
-    """Serialize a row that is about to be deleted, while its relations still exist.
-
-    With multi-table inheritance, this function is called once for each of the instance's connected tables.
-    """
-    pk = binding.get_pk(instance)
-    last = _find_last_entry(binding, pk, using)
-    if last and last.is_deleting:
-        return
-    entry = _Entry(binding, pk, EXCLUDED, binding.events.get(DELETED), is_deleting=True)
-    newest = next(_history.newest_first(using, _build_row_key(binding, pk, using)), None)
-    # A child model and its parent can be connected to the same event type.
-    is_duplicate = newest and newest.is_deleting and newest.type == entry.type
-    if entry.type and not is_duplicate and not binding.is_suppressed:
-        entry.snapshot = take_deletion_snapshot(binding, instance, using)
-    _remember(entry, using)
-    _deletion_batches.add(using, batch, entry)
+def _leave_tenant(change: Change, before: Snapshot, using: str) -> None:
+    """Remove a row from its previous tenant. This holds even if the project catches a later error."""
+    if before.tenant:
+        _write_departure(change, before, using)
+    remember(Entry(change.binding, change.pk, EXCLUDED), using)
+    moves.set_earlier_state(change.binding, change.pk, using, EXCLUDED)
 
 
-def finish_deletions(binding: Binding, pk: Any, using: str, batch: Hashable) -> None:
-    """Write the events of a batch of deleted rows, in the order in which their deletion started."""
-    last = _find_last_entry(binding, pk, using)
-    if last is None or not last.is_deleting:
-        return
-    for entry in [*reversed(list(_deletion_batches.newest_first(using, batch))), last]:
-        if _find_last_entry(entry.binding, entry.pk, using) is entry:
-            _finish_deletion(entry, using)
+def _write_departure(change: Change, before: Snapshot, using: str) -> None:
+    """Write `deleted` for a stored row that its receivers may no longer see, with the last data they saw."""
+    if draft := build_deleted_draft(change.binding, before):
+        _write_event(Entry(change.binding, change.pk, EXCLUDED), draft, using)
+        log_deleted_event(change.binding, change.pk, using)
 
 
-def record_deletion(binding: Binding, pk: Any, snapshot: Snapshot, using: str) -> None:
-    """Write the event of a row that was deleted without Django's `delete()`."""
-    if snapshot.draft is not None and "occurred_at" not in binding.getters:
-        snapshot.draft.occurred_at = timezone.now()  # It follows the event of a soft deletion's save.
-    _finish_deletion(_Entry(binding, pk, snapshot, binding.events.get(DELETED)), using)
+def _remember_reported(entry: Entry, using: str) -> None:
+    observers.note(entry, using)
+    if entry.binding.follows_moves:
+        moves.set_earlier_state(entry.binding, entry.pk, using, None)
+    if not entry.binding.compares_states:
+        # A long transaction must not accumulate all its data.
+        entry.snapshot = Snapshot(is_included=True)
+    remember(entry, using)
 
 
-def _finish_deletion(entry: _Entry, using: str) -> None:
-    if entry.snapshot.draft is not None:
-        _write_event(entry, entry.snapshot.draft, using)
-        log_deleted_event(entry.binding, entry.pk, using)
-    _remember(_Entry(entry.binding, entry.pk, EXCLUDED, is_deleted=True, is_removed=entry.is_deleting), using)
+def _write_event(entry: Entry, draft: Draft, using: str) -> None:
+    _resolve_failures(entry, using)
+    write_event(entry, draft, using)
 
 
-def _resolve_failures(entry: _Entry, using: str) -> None:
+def _amend_event(entry: Entry, using: str) -> bool:
+    snapshot = run_with_variables(entry.variables, partial(amend_event, entry, using))
+    if snapshot is not None and snapshot is not entry.snapshot:
+        _resolve_failures(entry, using)
+        _remember_reported(replace(entry, snapshot=snapshot), using)
+    return snapshot is not None
+
+
+def _resolve_failures(entry: Entry, using: str) -> None:
     for failure in _failures.newest_first(using, entry.binding.identify_row(entry.pk, using)):
         failure.is_resolved = True
-
-
-def _writes_after_commit(using: str) -> bool:
-    return connections[using].vendor not in SUPPORTED_VENDORS and using not in current().OUTBOX_DATABASES
-
-
-def _write_event(entry: _Entry, draft: Draft, using: str) -> None:
-    # This setting is read for every transaction, where an invalid value must not raise an error.
-    require_valid("DEFER_MODEL_EVENTS")
-    _resolve_failures(entry, using)
-    if not _writes_after_commit(using):
-        (ref,) = record_drafts([draft], using)
-        # If `created` is false, the event ID was already in use. That earlier event must not be changed.
-        entry.event_id = ref.id if ref.created else None
-        return
-    # The event can be written only after the commit, but it is serialized now. Invalid data then makes the
-    # save fail, and later changes to the instance do not affect the event. `serialize()` returns the body in
-    # two parts, and "null" stands in for the sequence number between them.
-    body = b"null".join(serialize(draft.event_id or new_id("evt"), draft, current()))
-    require_valid(*_SETTINGS_AFTER_COMMIT)
-    frozen_draft = replace(draft, data=loads_exact(body)["data"])
-    transaction.on_commit(lambda: _write_after_commit(entry, frozen_draft, using), using=using)
-
-
-def _write_after_commit(entry: _Entry, draft: Draft, using: str) -> None:
-    alias = current().DATABASE
-    try:
-        if entry.is_stale:
-            draft = entry.take_new_snapshot(using).draft or draft
-        with transaction.atomic(using=alias):
-            record_drafts([draft], alias)
-    except Exception:  # Raising would skip the remaining callbacks, and the change is already committed.
-        logger.exception(
-            "The %s event for %s %s is lost. The change was committed, but writing to database %r failed.",
-            *(draft.type, entry.binding.model._meta.label, entry.pk, alias),
-        )
-
-
-def _amend_event(entry: _Entry, using: str) -> bool:
-    """Make the event show the row's current state. Return False if a new event is needed instead."""
-    if _writes_after_commit(using):
-        entry.is_stale = not entry.binding.compares_states
-        return entry.is_stale
-    if entry.event_id is None:
-        return False
-    snapshot = entry.take_new_snapshot(using)
-    if snapshot.draft is None:
-        return False
-    _resolve_failures(entry, using)
-    draft = with_previous_values(entry.binding, snapshot.draft, entry.before, snapshot)
-    if not replace_data(using, entry.event_id, draft, current()):
-        return False
-    if entry.binding.compares_states:
-        _remember(replace(entry, snapshot=snapshot), using)
-    return True

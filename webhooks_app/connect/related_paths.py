@@ -1,7 +1,9 @@
-"""Turn the paths in the `related` argument into watches."""
+"""Turn the paths in the arguments `related` and `tenant` into watches."""
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, NamedTuple, cast
 
 from django.db.models import ForeignObjectRel, ManyToOneRel, Model
 
@@ -16,13 +18,51 @@ class _Path(NamedTuple):
     field: Any = None
 
 
-def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
-    """Return the watches for the `related` argument. Raise ConfigurationError if it is invalid."""
+def build_watches(model: type[Model], related: Sequence[str], tenant: Any) -> list[Watch]:
+    """Return the watches for the arguments `related` and `tenant`.
+
+    Raises:
+        ConfigurationError: `related` is invalid.
+    """
     if isinstance(related, str) or not all(isinstance(path, str) for path in related):
         raise ConfigurationError('related must be a list of accessor names, such as ["lines"].')
     if related and not model._meta.apps.models_ready:
         raise ConfigurationError("To use the `related` argument, call connect_model() in AppConfig.ready().")
     paths = [_parse_path(model, path) for path in related]
+    tenant_path = _parse_tenant_path(model, tenant)
+    # A function or a property can read the tenant from any single object.
+    watches = _build_watches(paths, lead_to_tenant=tenant is not None and tenant_path is None)
+    for watch in _build_watches([tenant_path] if tenant_path else [], lead_to_tenant=True):
+        watches.append(replace(cast("RowWatch", watch), is_for_tenant=True))
+    return watches
+
+
+def _parse_tenant_path(model: type[Model], tenant: Any) -> _Path | None:
+    """Return the single objects that lead to the column with a row's tenant, or None if they are unknown."""
+    if not (isinstance(tenant, str) and model._meta.apps.models_ready):
+        return None
+    relations: list[Any] = []
+    names = tenant.split(".")
+    for position, name in enumerate(names, start=1):
+        columns = [key for key in model._meta.concrete_fields if name in (key.name, key.attname)]
+        names_only_a_key = names[position:] in (["pk"], ["id"]) and columns and columns[0].is_relation
+        if columns and (position == len(names) or names_only_a_key or not columns[0].is_relation):
+            return _Path(relations, columns[0])
+        with suppress(ConfigurationError):
+            (relation,) = _parse_path(model, name).relations
+            if _is_single(relation) and position < len(names):
+                relations.append(relation)
+                model = relation.related_model
+                continue
+        break
+    return None
+
+
+def _is_single(relation: Any) -> bool:
+    return bool(relation.many_to_one or relation.one_to_one)
+
+
+def _build_watches(paths: list[_Path], *, lead_to_tenant: bool) -> list[Watch]:
     watches: list[Watch] = []
     for path in paths:
         prefix = ""
@@ -32,7 +72,9 @@ def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
                 field = relation.field if is_reverse else relation
                 watches.append(LinkWatch(field.remote_field.through, prefix, field, is_reverse))
             prefix = f"{prefix}{relation.name}__"
-            watches.append(_build_row_watch(path.relations[:depth], prefix, paths))
+            route = path.relations[:depth]
+            watch = _build_row_watch(route, prefix, paths)
+            watches.append(replace(watch, leads_to_tenant=lead_to_tenant and all(map(_is_single, route))))
     return watches
 
 

@@ -2,15 +2,12 @@
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, Final
 
 from django.db.models import Field, JSONField, Model
-from django.db.models.signals import post_save
 
 from ..runtime.logs import LogLimiter
 from . import hooks
@@ -26,10 +23,8 @@ from .affected import (
     prepare_changes,
     record_changes,
 )
-from .bindings import UPDATED, Binding
-from .history import defers_every_transaction, finally_unless_rolled_back
+from .bindings import UPDATED, Binding, get_watches
 from .instances import read_fields
-from .internals.models import parse_updated_values
 from .recording import Change
 from .relations import RowWatch, Watch, get_concrete_model, get_loaded_key
 
@@ -41,14 +36,16 @@ _warnings = LogLimiter(seconds=math.inf)
 
 
 @dataclass(slots=True)
-class _RelatedWrite:
+class RelatedWrite:
     """A save of a related row, or the deletion of a link, that is in progress.
+
+    The affected rows are determined before and after the write, because it can move `instance` from one
+    connected row to another. If `related` names fields, their stored values are compared in the same way.
 
     Attributes:
         options: The keyword arguments of `save_base()`.
         stored: The row's direct keys and compared fields before the write, or None if it was not stored.
         before: For each watch that has been prepared, the connected rows that the row was related to.
-        is_complete: Whether the write has ended without an exception.
     """
 
     watches: list[tuple[Binding, Watch]]
@@ -57,12 +54,13 @@ class _RelatedWrite:
     options: Mapping[str, Any]
     stored: Values | None = None
     before: dict[tuple[Binding, Watch], list[Change]] = field(default_factory=dict)
-    is_complete: bool = False
 
     def start(self) -> None:
-        if not _is_certain_insert(self.instance, self.options):
+        """Lock the row, and read what the write can change."""
+        pk = get_related_pk(self.watches[0][1].model, self.instance)
+        if pk is not None and not _is_certain_insert(self.instance, self.options):
             compared = frozenset().union(*(_list_compared(watch) for _, watch in self.watches))
-            self.stored = lock_and_read(self.watches, self.instance, self.using, compared)
+            self.stored = next(iter(lock_and_read(self.watches, [pk], self.using, compared)), None)
         self._prepare([(binding, watch) for binding, watch in self.watches if self._always_counts(watch)])
 
     def expect_update(self, values: Values) -> None:
@@ -76,21 +74,28 @@ class _RelatedWrite:
                 for binding, watch in self.watches
                 if isinstance(watch, RowWatch)
                 and (binding, watch) not in self.before
-                and changed & (_list_compared(watch) if binding.compares_states else watch.keys)
+                and changed & (_list_compared(watch) if _needs_state(binding, watch) else watch.keys)
             ]
         )
 
-    def finish(self) -> None:
-        stored = self._read_after_write()
+    def report(self, *, is_exact: bool) -> None:
+        """Queue the changes that `find_changes()` returns."""
+        record_changes(self.find_changes(is_exact=is_exact), self.using)
+
+    def find_changes(self, *, is_exact: bool) -> list[Change]:
+        """Return the changes of the write. `is_exact` means that no signal receiver has run since."""
+        # To spare every save a query, only `expect_update()` detects a new tenant.
+        watches = [pair for pair in self.watches if not pair[1].is_for_tenant or pair in self.before]
+        stored = self._read_after_write(watches, is_exact=is_exact)
         before: list[Change] = []
         after: list[Change] = []
-        for binding, watch in self.watches:
+        for binding, watch in watches:
             if self._always_counts(watch) or self._has_changed(_list_compared(watch), stored):
                 before += self.before.get((binding, watch)) or self._find_left(binding, watch, stored)
-                found = find_affected([(binding, watch)], self.instance, self.using, stored)
+                found = find_affected(binding, watch, self.instance, self.using, stored=stored)
                 _warn_if_shared(binding, watch, len(found))
                 after += found
-        record_changes([*before, *after], self.using)
+        return [*before, *after]
 
     def _always_counts(self, watch: Watch) -> bool:
         return self.stored is None or not _list_compared(watch)
@@ -107,13 +112,11 @@ class _RelatedWrite:
             before: list[Change] = []
             # Rows can refer to one that is not stored yet, but not through its own foreign key.
             if self.stored is not None or not get_direct_key(binding, watch):
-                before = find_affected([(binding, watch)], self.instance, self.using, self.stored)
+                before = find_affected(binding, watch, self.instance, self.using, stored=self.stored)
             self.before[binding, watch] = before
-            found += before
-        for binding, watch in watches:
-            if binding.compares_states:
-                found += self._find_destination(binding, watch)
-        prepare_changes(found, self.using)
+            if _needs_state(binding, watch):
+                found += [*before, *self._find_destination(binding, watch)]
+        prepare_changes(found, self.using, may_move=True)
 
     def _find_destination(self, binding: Binding, watch: Watch) -> list[Change]:
         key = get_direct_key(binding, watch)
@@ -132,23 +135,16 @@ class _RelatedWrite:
         origin = watch.build_destination_filter(old_row)
         return find_changes(binding, watch, origin, self.using) if origin else []
 
-    def _read_after_write(self) -> Values | None:
+    def _read_after_write(self, watches: list[tuple[Binding, Watch]], *, is_exact: bool) -> Values | None:
         """Return the values that are needed or known. None means that a receiver has deleted the row."""
-        if self.stored and any(_list_compared(watch) for _, watch in self.watches):
+        if self.stored and any(_list_compared(watch) for _, watch in watches):
             model = self.watches[0][1].model
-            pk = get_related_pk(model, self.instance)
-            return None if pk is None else read_fields(model, pk, self.stored.keys(), self.using, lock=False)
-        return self._list_written_keys()
+            pks = [pk] if (pk := get_related_pk(model, self.instance)) is not None else []
+            return next(iter(read_fields(model, pks, self.stored.keys(), self.using, lock=False)), None)
+        return self._list_written_keys() if is_exact else {}
 
     def _list_written_keys(self) -> Values:
-        """Return the direct keys that the write has stored, as far as that is certain without a query.
-
-        A trigger can still store another key, so a project opts in to this with DEFER_MODEL_EVENTS.
-        """
-        if not (self.is_complete and defers_every_transaction()):
-            return {}
-        if hooks.has_other_receivers(post_save, type(self.instance)):
-            return {}
+        """Return the direct keys that the write has stored, unless a trigger has replaced them."""
         written = self.options.get("update_fields")
         keys = {}
         for binding, watch in self.watches:
@@ -163,41 +159,31 @@ class _RelatedWrite:
         return keys
 
 
-_writes_in_progress: ContextVar[tuple[_RelatedWrite, ...]] = ContextVar("webhooks_related", default=())
+def list_related_writes(instance: Model, using: str, options: Mapping[str, Any]) -> list[RelatedWrite]:
+    """Return a write of `instance` for each of its tables that is watched. `options` are its arguments."""
+    writes = []
+    for model in hooks.list_wrapped(type(instance), "save_base"):
+        watches = [
+            (binding, watch)
+            for binding, watch in get_watches(model)
+            if watch.includes_saves
+            and (not watch.is_for_tenant or _can_change_tenant(watch, instance, options))
+        ]
+        if watches:
+            writes.append(RelatedWrite(watches, instance, using, options))
+    return writes
 
 
-@contextmanager
-def track_related_write(
-    watches: list[tuple[Binding, Watch]], instance: Model, using: str, options: Mapping[str, Any]
-) -> Iterator[None]:
-    """Record a write of `instance` as a change of the connected rows that it is related to.
-
-    Those rows are determined before and after the write, because the write can move `instance` from one
-    connected row to another. If `related` names fields, their stored values are compared in the same way.
-    """
-    if not watches:
-        yield
-        return
-    write = _RelatedWrite(watches, instance, using, options)
-    write.start()
-    token = _writes_in_progress.set((*_writes_in_progress.get(), write))
-    with finally_unless_rolled_back(using, write.finish):
-        try:
-            yield
-            write.is_complete = True
-        finally:
-            _writes_in_progress.reset(token)
+def _can_change_tenant(watch: Watch, instance: Model, options: Mapping[str, Any]) -> bool:
+    if instance._state.adding and (instance.pk is None or _is_certain_insert(instance, options)):
+        return isinstance(watch, RowWatch) and watch.foreign_key is not None
+    written = options.get("update_fields")
+    return written is None or any({key.name, key.attname} & set(written) for key in _list_compared(watch))
 
 
-def around_update(
-    model: type[Model], instance: Model, update: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> Any:
-    """Wrap `_do_update()`, which gets the values that `pre_save` receivers and fields have decided on."""
-    values = parse_updated_values(args, kwargs)
-    for write in _writes_in_progress.get():
-        if write.instance is instance:
-            write.expect_update(values)
-    return update(*args, **kwargs)
+def _needs_state(binding: Binding, watch: Watch) -> bool:
+    """Return whether the events of the connected rows depend on their state before the write."""
+    return binding.compares_states or (binding.follows_moves and watch.leads_to_tenant)
 
 
 def _list_compared(watch: Watch) -> frozenset[Any]:

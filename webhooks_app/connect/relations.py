@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, ClassVar
 
 from django.db import models
 from django.db.models import ForeignKey, ManyToManyField, Model, Q
@@ -18,7 +18,9 @@ class RowWatch:
         prefix: The lookup that leads from the connected model to the related model, such as "lines__".
         includes_saves: Whether saving a related row counts as a change. Deleting one always counts.
         foreign_key: The related model's foreign key that leads back towards the connected model, if any.
-        is_set_null: Whether the watch exists because deleting a related row updates a foreign key.
+        updated_key: The connected model's foreign key, if the watch exists because a deletion updates it.
+        leads_to_tenant: Whether a change of a related row can give the connected row another tenant.
+        is_for_tenant: Whether the watch exists only because the path of `tenant` leads through the relation.
         path: The accessor names that lead to the related model, as in `related`.
         fields: The fields of the related model that `related` names.
         keys: The fields that connect a related row to the rest of its path. If there are any, a save counts
@@ -29,7 +31,9 @@ class RowWatch:
     prefix: str
     includes_saves: bool = True
     foreign_key: Any = None
-    is_set_null: bool = False
+    updated_key: Any = None
+    leads_to_tenant: bool = False
+    is_for_tenant: bool = False
     path: str = ""
     fields: frozenset[Any] = frozenset()
     keys: frozenset[Any] = frozenset()
@@ -46,9 +50,9 @@ class RowWatch:
         parent_prefix = self.prefix.removesuffix(f"{self.foreign_key.related_query_name()}__")
         return _build_parent_filter(parent_prefix, self.foreign_key, instance)
 
-    def build_affected_filter(self, pk: Any) -> Q:
-        """Return the filter for the connected rows that are currently related to the row `pk`."""
-        return Q(**{f"{self.prefix}pk": pk})
+    def build_affected_filter(self, pks: Collection[Any]) -> Q:
+        """Return the filter for the connected rows that are currently related to the rows `pks`."""
+        return Q(**{f"{self.prefix}pk__in": pks})
 
 
 @dataclass(frozen=True)
@@ -70,6 +74,8 @@ class LinkWatch:
     prefix: str
     field: Any
     reverse: bool = False
+    leads_to_tenant: ClassVar[bool] = False
+    is_for_tenant: ClassVar[bool] = False
 
     @property
     def is_django_field(self) -> bool:
@@ -97,9 +103,9 @@ class LinkWatch:
             return None
         return self.model._meta.get_field(self.foreign_key_names[0])
 
-    def build_affected_filter(self, pk: Any) -> Q:
-        """Return the filter for the connected rows that the link `pk` currently belongs to."""
-        return self._build_source_filter(Q(pk=pk))
+    def build_affected_filter(self, pks: Collection[Any]) -> Q:
+        """Return the filter for the connected rows that the links `pks` currently belong to."""
+        return self._build_source_filter(Q(pk__in=pks))
 
     def build_destination_filter(self, instance: Model) -> Q | None:
         """Return the filter for the connected rows that the link `instance` is about to belong to."""
@@ -169,10 +175,12 @@ def watch_set_null(model: type[Model], register: Callable[[list[Watch]], None]) 
     """Call `register` with a watch for each foreign key of `model` that Django updates on a deletion."""
 
     def register_field(_: type[Model], target: type[Model], field: Any) -> None:
-        target = get_concrete_model(target)
-        register([RowWatch(target, f"{field.name}__", includes_saves=False, is_set_null=True)])
+        register(
+            [RowWatch(get_concrete_model(target), f"{field.name}__", includes_saves=False, updated_key=field)]
+        )
 
-    without_update = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING)
+    database_cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 has added it.
+    without_update = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING, database_cascade)
     for field in model._meta.fields:
         if isinstance(field, ForeignKey) and field.remote_field.on_delete not in without_update:
             lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)

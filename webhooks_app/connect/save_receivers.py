@@ -1,65 +1,79 @@
 """Detect the saves of connected rows and of their related rows."""
 
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any
 
 from django.db import connections
 from django.db.models import Model
+from django.db.models.signals import post_save
 
-from . import changes
+from . import hooks
 from .attributes import has_related_rows_in_memory
-from .bindings import UPDATED, get_watches
+from .bindings import UPDATED, Binding
+from .history import is_in_transaction
 from .instances import get_database
-from .overrides import defer_until_save_returns, track_override
-from .related_saves import track_related_write
+from .overrides import get_stack_of_override, track_override
+from .related_saves import RelatedWrite, list_related_writes
 from .relations import RowWatch, Watch
-from .saves import can_emit, get_own_bindings, track_save
+from .saves import can_emit, get_saving_bindings, track_save
+from .transactions import ensure_transaction
+from .writes import Write, track_write
 
 
-def around_overridden_save(
-    model: type[Model], instance: Model, save: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> Any:
-    with track_override(instance):
-        # `save()` may open its own transaction, after which it is too late to defer the events.
-        if has_related_rows_in_memory(instance):
+def around_overridden_save(instance: Model, save: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    with track_override(instance) as stack:
+        # `save()` may open a transaction of its own, and store the related rows after that has ended.
+        if has_related_rows_in_memory(instance) and not hooks.has_other_receivers(post_save, type(instance)):
             using = get_database(instance, kwargs)
-            if _may_emit(model, instance, using, kwargs):
-                defer_until_save_returns(instance, using)
+            related = list_related_writes(instance, using, kwargs)
+            if _may_emit(get_saving_bindings(instance), related, instance, options=kwargs):
+                stack.enter_context(ensure_transaction(using))
         return save(*args, **kwargs)
 
 
-def around_write(
-    model: type[Model], instance: Model, write: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> Any:
-    """Run a save, or the deletion of a link, in a transaction if it can emit an event."""
+def around_save(instance: Model, save: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Wrap `save_base()`, which sends the signals and writes the tables."""
     if kwargs.get("raw"):
-        return write(*args, **kwargs)
+        with track_write(None):
+            return save(*args, **kwargs)
     using = get_database(instance, kwargs)
-    bindings = get_own_bindings(model, instance)
-    if not _may_emit(model, instance, using, kwargs):
+    bindings = get_saving_bindings(instance)
+    related = list_related_writes(instance, using, kwargs)
+    may_emit = _may_emit(bindings, related, instance, options=kwargs)
+    with ExitStack() as stack:
+        override = None if is_in_transaction(using) else get_stack_of_override(instance, using)
+        write = Write(instance, using, bindings, related) if may_emit else None
+        (override or stack).enter_context(track_write(write))
         with track_save(bindings, instance, using):
-            return write(*args, **kwargs)
-    defer_until_save_returns(instance, using)
-    watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
-    with changes.ensure_transaction(using), track_related_write(watches, instance, using, kwargs):
-        for binding in bindings:
-            needs_state = binding.compares_states and not binding.is_suppressed
-            if needs_state and (pk := binding.get_pk(instance)) is not None:
-                changes.prepare(binding, pk, using, instance)
-        with track_save(bindings, instance, using):
-            return write(*args, **kwargs)
+            return save(*args, **kwargs)
 
 
-def _may_emit(model: type[Model], instance: Model, using: str, options: dict[str, Any]) -> bool:
+def around_link_deletion(instance: Model, delete: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Wrap `delete()` of an automatic through model, for which Django sends no signals."""
+    using = get_database(instance, kwargs)
+    related = list_related_writes(instance, using, kwargs)
+    with ensure_transaction(using):
+        for write in related:
+            write.start()
+        result = delete(*args, **kwargs)
+        for write in related:
+            write.report(is_exact=True)
+    return result
+
+
+def _may_emit(
+    bindings: list[Binding], related: list[RelatedWrite], instance: Model, *, options: dict[str, Any]
+) -> bool:
     """Return False for a write outside a transaction that emits nothing, and therefore needs none."""
-    if connections[using].in_atomic_block or can_emit(
-        get_own_bindings(model, instance), instance, using, options
-    ):
+    using = get_database(instance, options)
+    if connections[using].in_atomic_block or can_emit(bindings, instance, using, options):
         return True
     # There is no earlier event to update, so a relation change matters only if it emits its own.
     return any(
-        watch.includes_saves and binding.reacts_to(UPDATED) and _can_be_related(watch, instance)
-        for binding, watch in get_watches(model)
+        binding.reacts_to(UPDATED) and _can_be_related(watch, instance)
+        for write in related
+        for binding, watch in write.watches
     )
 
 

@@ -104,14 +104,13 @@ def adapt_pydantic_schema(schema: Any) -> Callable[[Any], Any]:
 
 def build_serializer(serializer: Callable[..., Any], context: SerializerContext | None) -> Any:
     """Return a DRF serializer without an instance, with the context that its events get if that is known."""
-    if isinstance(context, Mapping):
-        return serializer(context=dict(context))
-    if context is None:
-        with suppress(Exception):
-            plain = serializer()
-            if not list_view_names(plain):  # A hyperlink fails without a request.
-                return plain
-    return serializer(context=build_default_context())
+
+    def build(full_context: dict[str, Any]) -> Any:
+        built = serializer(context=full_context)
+        list_view_names(built)  # This builds the fields, which can depend on the request.
+        return built
+
+    return _call_with_request(build, context if isinstance(context, Mapping) else {})
 
 
 def list_view_names(serializer: Any) -> set[str]:
@@ -121,10 +120,11 @@ def list_view_names(serializer: Any) -> set[str]:
 
 def _walk_fields(field: Any, parents: tuple[type, ...] = ()) -> Iterator[Any]:
     yield field
-    if hasattr(field, "fields") and type(field) in parents:  # A serializer can contain itself.
+    is_serializer = hasattr(type(field), "fields")
+    if is_serializer and type(field) in parents:  # A serializer can contain itself.
         return
     nested = [getattr(field, name, None) for name in ("child", "child_relation")]
-    for child in (*nested, *getattr(field, "fields", {}).values()):
+    for child in (*nested, *(field.fields.values() if is_serializer else ())):
         if child is not None and not child.write_only:
             yield from _walk_fields(child, (*parents, type(field)))
 
@@ -161,19 +161,24 @@ def serialize_row(
 def _run_serializer(serializer: Callable[..., Any], context: SerializerContext | None, instance: Any) -> Any:
     if not is_drf_serializer(serializer):
         return serializer(instance)
-    if context is None:
-        return _serialize_with_default_context(serializer, instance)
-    return serializer(instance, context=dict(context(instance) if callable(context) else context)).data
+    own_context = context(instance) if callable(context) else context or {}
+    return _call_with_request(lambda values: serializer(instance, context=values).data, own_context)
 
 
-def _serialize_with_default_context(serializer: Callable[..., Any], instance: Any) -> Any:
-    """Pass a request only to a serializer that needs one, because a request changes the URLs of files."""
+def _call_with_request(function: Callable[[dict[str, Any]], Any], context: Mapping[str, Any]) -> Any:
+    """Add a request to the project's context, so that URLs are absolute.
+
+    A serializer can handle a missing request, and still fail for an anonymous user. It then gets none.
+    """
     try:
-        return serializer(instance).data
-    except (DatabaseError, InterfaceError):
+        return function({**build_default_context(), **context})
+    except (DatabaseError, InterfaceError, conf.InvalidSetting):
         raise
     except Exception:
-        return serializer(instance, context=build_default_context()).data
+        if "request" not in context:
+            with suppress(Exception):  # The first error names the cause, such as a hyperlink's missing view.
+                return function(dict(context))
+        raise
 
 
 def _to_emittable(value: Any) -> Any:

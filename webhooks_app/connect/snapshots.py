@@ -8,26 +8,26 @@ from typing import Any, Final
 
 from django.db import DatabaseError, InterfaceError
 from django.db.models import Model
+from django.utils import timezone
 
 from ..conf import InvalidSetting, current
 from ..core.events.changed_fields import PREVIOUS, find_omitted_values, find_previous_values, has_changed
 from ..core.json import strict_json
 from ..core.json.numbers import loads_exact
-from ..core.matching.debounce import get_row_key
 from ..db.broken_transactions import require_intact_transaction
 from ..db.routers import read_from
-from ..db.schemas import get_schema
 from ..exceptions import InvalidEvent
 from ..pipeline.emitting.emit import Draft, serialize, to_json_value
 from ..runtime.ids import new_id
 from ..subscribers import is_draft_subscribed
-from .arguments import prepare_draft
+from .arguments import prepare_draft, read_tenant
 from .attributes import Attributes
-from .bindings import Binding
+from .bindings import DELETED, Binding
 from .instances import load_row
 from .loaded import Overlay, Substitute
-from .relations import get_concrete_model
 
+# The errors that are not the fault of the project's functions. A database error has ended the transaction.
+FATAL_ERRORS: Final = (DatabaseError, InterfaceError, InvalidSetting)
 # The arguments of `emit()` that apply only to saves and deletions. Projects derive them from columns such as
 # a version number or a modification time, and a relation change does not update those columns.
 _SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
@@ -52,6 +52,7 @@ class Snapshot:
 
     Attributes:
         draft: The event. It is None if the row fails the condition or has no subscribers.
+        tenant: The tenant's ID, "" if the row has none, or None if that is unknown.
         stored_data: With `only_if_changed`, the data without the project's attributes. An attribute can
             have its new value before the write, and would then hide the change.
         with_deleted_object: For a row that fails the condition only because its loaded object was deleted,
@@ -63,11 +64,17 @@ class Snapshot:
 
     is_included: bool
     draft: Draft | None = None
+    tenant: str | None = None
     stored_data: Any = None
     with_deleted_object: "Snapshot | None" = None
     awaits_object: bool = False
     has_waiting_change: bool = False
     passwords: Mapping[str, Any] = field(default_factory=dict, repr=False)
+
+    @property
+    def last_included(self) -> "Snapshot":
+        """The state that receivers have."""
+        return self.with_deleted_object or self
 
 
 EXCLUDED: Final = Snapshot(is_included=False)
@@ -95,7 +102,7 @@ def take_snapshot(
             return reader.read(row)
         try:
             snapshot = reader.read(row)
-        except (DatabaseError, InterfaceError, InvalidSetting):
+        except FATAL_ERRORS:
             raise
         except Exception:
             if repaired := reader.read_without(row, Substitute.UNWANTED, Substitute.ALL):
@@ -179,10 +186,10 @@ class _Reader:
             self.substitutes |= overlay.substitutes
         if snapshot.draft is None or not binding.only_if_changed:
             return snapshot
-        snapshot.draft.data = stored_data = _to_json(snapshot.draft.data)
+        snapshot.draft.data = stored_data = to_json(snapshot.draft.data)
         if overlay.is_used:
             with suppress_serializer_errors():  # The serializer may require an attribute.
-                stored_data = _to_json(
+                stored_data = to_json(
                     binding.serializer(load_row(binding.model, binding.get_pk(row), self.using)).data
                 )
         return replace(snapshot, stored_data=stored_data)
@@ -192,6 +199,8 @@ class _Reader:
         if binding.condition is not None and not binding.condition(row):
             return EXCLUDED
         if not self.event_types:
+            with suppress_serializer_errors():  # Without an event, an invalid tenant does not fail a write.
+                return Snapshot(True, tenant=read_tenant(binding, row) if binding.follows_moves else None)
             return Snapshot(is_included=True)
         values = {
             name: kept[name] if name in kept else getter(row)
@@ -200,18 +209,16 @@ class _Reader:
         }
         draft = prepare_draft(binding, next(iter(self.event_types)), values, self.using)
         self.arguments = {name: value for name, value in values.items() if value is not None}
-        table = get_concrete_model(binding.model)._meta.label_lower
-        if schema := get_schema(binding.model, self.using):
-            table = f"{schema}.{table}"
-        draft.row_key = get_row_key(self.using, table, binding.get_pk(row))
+        draft.row_key = binding.get_row_key(binding.get_pk(row), self.using)
+        tenant = draft.tenant_id or ""
         draft.is_model_event = True
         if binding.skip_unsubscribed and not _may_be_subscribed(draft, self.event_types, self.using):
-            return Snapshot(is_included=True)
+            return Snapshot(True, tenant=tenant)
         draft.data, complete_data, draft.schema_class = binding.serializer(row)
         if draft.data is complete_data or isinstance(binding.only_if_changed, bool):
-            return Snapshot(True, draft)
+            return Snapshot(True, draft, tenant)
         passwords = find_omitted_values(complete_data, draft.data, binding.only_if_changed)
-        return Snapshot(True, draft, passwords=passwords)
+        return Snapshot(True, draft, tenant, passwords=passwords)
 
 
 @contextmanager
@@ -223,10 +230,10 @@ def read_stored_rows(using: str) -> Iterator[None]:
 
 @contextmanager
 def suppress_serializer_errors() -> Iterator[None]:
-    """Ignore an error from the project's code. A database error has ended the transaction, and is raised."""
+    """Ignore an error from the project's code."""
     try:
         yield
-    except (DatabaseError, InterfaceError, InvalidSetting):
+    except FATAL_ERRORS:
         raise
     except Exception:
         return
@@ -240,7 +247,7 @@ def _is_rejected(snapshot: Snapshot) -> bool:
         if current().VALIDATE_EVENTS == "error":
             serialize(new_id("evt"), snapshot.draft, current())
         else:  # `serialize()` could log a schema warning about data that is not sent.
-            _to_json(snapshot.draft.data)
+            to_json(snapshot.draft.data)
     except InvalidEvent:
         return True
     return False
@@ -255,11 +262,24 @@ def _may_be_subscribed(draft: Draft, event_types: Collection[str], using: str) -
         return True  # An outage of the app's database must not stop saves in another database.
 
 
-def _to_json(data: Any) -> Any:
+def to_json(data: Any) -> Any:
+    """Return the data as receivers decode it."""
     try:
         return loads_exact(strict_json.encode(data, default=to_json_value))
     except strict_json.PayloadError as error:
         raise InvalidEvent(f"/data{error.path}", error.message) from None
+
+
+def has_moved(before: Snapshot, after: Snapshot) -> bool:
+    """Return whether a row is known to have another tenant."""
+    return None not in (before.tenant, after.tenant) and before.tenant != after.tenant
+
+
+def build_deleted_draft(binding: Binding, before: Snapshot) -> Draft | None:
+    """Return a `deleted` event with the data and the recipients of `before`, if there is to be one."""
+    if before.draft is None or DELETED not in binding.events:
+        return None
+    return replace(before.draft, type=binding.events[DELETED], event_id=None, occurred_at=timezone.now())
 
 
 def is_unchanged(binding: Binding, before: Snapshot | None, after: Snapshot) -> bool:
@@ -277,14 +297,13 @@ def is_unchanged(binding: Binding, before: Snapshot | None, after: Snapshot) -> 
 
 def with_previous_values(binding: Binding, draft: Draft, before: Snapshot | None, after: Snapshot) -> Draft:
     """Add the previous values to `draft`, the event of `after`, if the binding asks for them."""
-    versions = _pair_versions(before, after) if binding.include_previous else []
+    is_known = before is not None and not before.has_waiting_change
+    versions = _pair_versions(before, after) if binding.include_previous and is_known else []
     if not versions or not all(isinstance(data, dict) for pair in versions for data in pair):
         return draft
     previous: dict[str, Any] = {}
     for old, new in versions:
         previous |= find_previous_values(old, new)
-    if not previous and before and before.has_waiting_change:
-        return draft  # An empty object would say that nothing has changed.
     return replace(draft, data={**draft.data, PREVIOUS: previous})
 
 
@@ -292,10 +311,11 @@ def _pair_versions(before: Snapshot | None, after: Snapshot) -> list[tuple[Any, 
     """Return the old and the new data, without and with attributes. Other recipients' data is not used."""
     if before is None or before.draft is None or after.draft is None:
         return []
-    if _get_audience(before.draft) != _get_audience(after.draft):
+    if get_audience(before.draft) != get_audience(after.draft):
         return []
     return [(before.stored_data, after.stored_data), (before.draft.data, after.draft.data)]
 
 
-def _get_audience(draft: Draft) -> tuple[str | None, ...]:
+def get_audience(draft: Draft) -> tuple[str | None, ...]:
+    """Return the values that select the endpoints of an event, apart from its type."""
     return draft.tenant_id, draft.identity_id, draft.environment, draft.channels

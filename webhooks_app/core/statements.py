@@ -1,4 +1,4 @@
-"""Decide whether an SQL statement can have written rows. In case of doubt, it can."""
+"""Decide whether an SQL statement can write rows or change its session. In case of doubt, it can."""
 
 import re
 from typing import Final
@@ -12,6 +12,7 @@ _READS: Final = frozenset({"SELECT", "RELEASE", "SET"})
 _POSSIBLE_READS: Final = frozenset({"WITH", "EXPLAIN", "VALUES", "TABLE", "SHOW", "LOCK", "RESET"})
 # The row count of these statements is the number of rows that they have written.
 _COUNTED_WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"})
+_SAVEPOINT_KEYWORDS: Final = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK"})
 
 
 def may_have_written(sql: str, row_count: int | None) -> bool:
@@ -29,3 +30,18 @@ def may_have_written(sql: str, row_count: int | None) -> bool:
     if keyword in _POSSIBLE_READS:
         return _WRITE_KEYWORD.search(statement) is not None
     return keyword not in _COUNTED_WRITES or row_count != 0
+
+
+def may_change_session(sql: str) -> bool:
+    """Return False if a PostgreSQL statement cannot set a parameter or a role, as those of the ORM cannot.
+
+    A query that is written by hand can call a function that does. Unlike it, the ORM quotes its tables.
+    """
+    statement = sql.upper()
+    match = _FIRST_KEYWORD.match(statement)
+    keyword = match[1] if match else ""
+    if "SET_CONFIG" in statement or ";" in statement.rstrip().rstrip(";"):
+        return True
+    if keyword == "SELECT":
+        return ' FROM "' not in statement
+    return keyword not in _COUNTED_WRITES | _SAVEPOINT_KEYWORDS

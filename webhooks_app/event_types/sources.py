@@ -74,6 +74,14 @@ def find_password_paths(source: Any, model: type[Model] | None = None) -> frozen
     return frozenset(paths)
 
 
+def list_read_attributes(source: Any) -> frozenset[str]:
+    """Return the attributes of its object that a DRF serializer or a pydantic model is declared to read."""
+    names: set[str] = set()
+    for _, attributes, nested in _iter_fields(source):
+        names.update(attributes[:1] or [name for child in nested for name in list_read_attributes(child)])
+    return frozenset(names)
+
+
 def _instantiate(serializer: Any) -> Any:
     """Return an instance of a DRF serializer, or None if it needs a context that only a save provides."""
     try:

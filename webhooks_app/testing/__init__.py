@@ -17,7 +17,7 @@ from .. import broadcasts, events
 from ..actions.access.actor import Actor
 from ..actions.jobs.broadcast import store_broadcast
 from ..actions.jobs.job import parse_time_param
-from ..conf import Settings, current
+from ..conf import Settings
 from ..connect.history import is_in_transaction
 from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
@@ -176,7 +176,7 @@ def _build_captured_broadcast(job: Job) -> CapturedBroadcast:
 
 def _warn_if_outside_transaction(alias: str, drafts: Sequence[Draft]) -> None:
     """Log a warning if only the transaction of a `TestCase` prevented an `OutboxError`."""
-    if current().REQUIRE_ATOMIC and not is_in_transaction(alias):
+    if events.requires_transaction(alias) and not is_in_transaction(alias):
         logger.warning(
             'Only the transaction of the test was open on database "%s" when %s was emitted. In production, '
             "this raises OutboxError. Wrap the change and its event in transaction.atomic(). If the test "

@@ -5,7 +5,6 @@ from contextlib import nullcontext
 from functools import partial
 
 from django.apps import apps
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import connection, transaction
@@ -86,8 +85,6 @@ def suppress(cell):
 
 def open_block(cell):
     """Return the transaction of the cell's operation. The admin opens its own."""
-    if settings.DEFERRAL == "block" and cell.caller != "autocommit":
-        return webhooks_app.defer_model_events()
     return transaction.atomic() if cell.caller == "atomic" else nullcontext()
 
 

@@ -1,5 +1,6 @@
 """The settings of the grid's project."""
 
+import json
 import os
 
 from tests.compat.settings import *  # noqa: F403
@@ -9,6 +10,4 @@ INSTALLED_APPS = [*INSTALLED_APPS, "tests.connect.grid"]
 # The tables are created from the models, which is much faster.
 MIGRATION_MODULES = {app.rpartition(".")[2]: None for app in INSTALLED_APPS}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
-DEFERRAL = os.environ["COMPAT_DEFERRAL"]
-if DEFERRAL == "setting":
-    WEBHOOKS = {**WEBHOOKS, "DEFER_MODEL_EVENTS": True}
+WEBHOOKS = WEBHOOKS | json.loads(os.environ["COMPAT_SETTINGS"])

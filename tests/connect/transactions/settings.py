@@ -1,4 +1,4 @@
-"""The settings of the grid's project. COMPAT_MODE is "without the app", "connected" or "deferred"."""
+"""The settings of the grid's project. COMPAT_MODE is "without the app" or "connected"."""
 
 import os
 
@@ -17,8 +17,7 @@ if MODE != "without the app":
 MIGRATION_MODULES = {app.rpartition(".")[2]: None for app in INSTALLED_APPS}
 ALLOWED_HOSTS = ["testserver"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
-WEBHOOKS = {**WEBHOOKS, "DEFER_MODEL_EVENTS": MODE == "deferred"}
 if "COMPAT_DELIVERY_URL" in os.environ:  # MariaDB can hold only an outbox.
     DATABASES["delivery"] = environ.Env.db_url_config(os.environ["COMPAT_DELIVERY_URL"])  # noqa: F405
     DATABASES["default"]["ATOMIC_REQUESTS"] = True  # noqa: F405
-    WEBHOOKS |= {"DATABASE": "delivery", "OUTBOX_DATABASES": ["default", "delivery"]}
+    WEBHOOKS = WEBHOOKS | {"DATABASE": "delivery", "OUTBOX_DATABASES": ["default", "delivery"]}

@@ -91,6 +91,14 @@ def list_faults(cell, outcome, plain):
         yield "emitted nothing"
     if cell.caller == "atomic" and cell.place != "tenant" and outcome[:2] != plain[:2]:
         yield "changed how the project's own block ends"
+    is_after_the_commit = cell.place in ("post receiver", "late receiver")
+    is_before_the_transaction = cell.place == "pre receiver" and cell.option != "condition"
+    if (
+        (is_after_the_commit or is_before_the_transaction)
+        and cell.write in SAVES
+        and outcome[:2] != plain[:2]
+    ):
+        yield "changed what a receiver can do"
     is_single_save = cell.write in SAVES and cell.caller != "atomic"
     has_caught = cell.habit in CATCHING_HABITS and outcome.error and not plain.error
     must_explain = has_caught and (is_single_save or cell.caller == "webhook")
@@ -98,13 +106,12 @@ def list_faults(cell, outcome, plain):
         yield "raised an error that does not name the cause and the remedy"
 
 
-@pytest.mark.parametrize("mode", ["connected", "deferred"])
-def test_write_raises_or_stores_the_same_rows(urls, without_app, mode):
-    outcomes = run_cells(SELECTED_CELLS, urls, mode)
+def test_write_raises_or_stores_the_same_rows(urls, without_app):
+    outcomes = run_cells(SELECTED_CELLS, urls, "connected")
     faults = [
         f"{fault}: {', '.join(cell)}: {outcome}, and without the app {without_app[cell]}"
         for cell, outcome in outcomes.items()
         for fault in list_faults(cell, outcome, without_app[cell])
     ]
     assert not faults, "\n".join([f"{len(faults)} faults in {len(outcomes)} cells", *faults])
-    assert outcomes[REPORTED_FAULTS[0]].error.startswith("TransactionManagementError: A signal receiver")
+    assert outcomes[REPORTED_FAULTS[0]].error is None

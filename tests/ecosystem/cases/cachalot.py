@@ -8,7 +8,6 @@ from contextlib import suppress
 from cachalot.api import invalidate
 from cachalot.settings import cachalot_settings
 from django.apps import apps
-from django.conf import settings
 from django.contrib.auth.models import Group
 from django.core.checks import run_checks
 from django.db import connections, transaction
@@ -63,7 +62,7 @@ def check_current_code():
 
 
 def check_deferred_transactions(is_cachalot_first):
-    """The package wraps `Atomic`, as DEFER_MODEL_EVENTS does. Either wrapper can be the outer one."""
+    """The package wraps `Atomic`, as `connect_model()` does. Either wrapper can be the outer one."""
 
     def serialize(group):
         names = list(Group.objects.values_list("name", flat=True))
@@ -73,7 +72,6 @@ def check_deferred_transactions(is_cachalot_first):
 
     if not is_cachalot_first:
         cachalot_settings.unload()
-    override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}).enable()
     webhooks_app.connect_model(
         Group, events={"created": "created", "updated": "updated"}, serializer=serialize
     )

@@ -7,9 +7,7 @@ from django.db import models, transaction
 from django.db.models.signals import post_delete, post_save, pre_delete
 from django.dispatch import receiver
 
-import webhooks_app
 from tests.ecosystem.project.case import Case, Row, load, save
-from tests.ecosystem.project.details import state
 
 
 class Team(models.Model):
@@ -43,7 +41,7 @@ def delete_the_named_target(step):
 
 
 def delete_the_team(step):
-    @webhooks_app.defer_model_events()
+    @transaction.atomic
     def delete():
         Activity.objects.create(target=load(Project))
         load(Team).delete()
@@ -61,7 +59,7 @@ class Profile(models.Model):
     phone = models.CharField(max_length=20)
 
 
-def update_before_the_profile(step, notes="old"):
+def update_before_the_profile(step):
     @transaction.atomic
     def create():
         member = Member(pk=1)
@@ -76,7 +74,7 @@ def update_before_the_profile(step, notes="old"):
         member.profile.save()
 
     step("create the profile, then the row", create, notes="old")
-    step("update the row, then its profile", update, notes="new" if state.is_deferred else notes)
+    step("update the row, then its profile", update, notes="new")
 
 
 def create_before_the_profile(step):
@@ -109,11 +107,11 @@ def move_and_delete_the_profile(step):
 
 
 def update_before_the_loaded_profile(step):
-    update_before_the_profile(step, notes="new")
+    update_before_the_profile(step)
 
 
 def update_before_the_related_profile(step):
-    update_before_the_profile(step, notes="new")
+    update_before_the_profile(step)
 
 
 class Order(models.Model):
@@ -135,7 +133,7 @@ class Payment(Row):
     method = models.ForeignKey(Method, models.CASCADE, null=True)
 
 
-def pay_before_the_order(step, notes="open"):
+def pay_before_the_order(step):
     @transaction.atomic
     def pay():
         order.status = "paid"
@@ -143,11 +141,11 @@ def pay_before_the_order(step, notes="open"):
         order.save()
 
     order = Order.objects.create()
-    step("create the row, then save its order", pay, notes="paid" if state.is_deferred else notes)
+    step("create the row, then save its order", pay, notes="paid")
 
 
 def pay_before_the_loaded_order(step):
-    pay_before_the_order(step, notes="paid")
+    pay_before_the_order(step)
 
 
 def pay_with_a_child_model(step):
@@ -270,6 +268,7 @@ CASES = [
         [clear_a_cache_in_a_later_receiver],
         runs_usual=False,
         connect=lambda: post_save.connect(clear_the_cache, sender=Article),
+        reads_cache=True,
     ),
     build_case(Note, delete_softly, has_mirror=False),
     build_case(

@@ -1,6 +1,6 @@
 """A django-ninja schema is a serializer."""
 
-from django.db import models
+from django.db import models, transaction
 from ninja import Field, ModelSchema, NinjaAPI, Schema
 from ninja.testing import TestClient
 
@@ -68,7 +68,7 @@ def check_current_code():
         Order, events=events, serializer=schema, related=["lines"], tenant="org", register_types=True
     )
     webhooks_app.event_type("row.deleted", schema=schema, personal=["email"])
-    with webhooks_app.defer_model_events():
+    with transaction.atomic():
         order = Order.objects.create(customer=Customer.objects.create())
         order.lines.create(sku="A")
     order.save()

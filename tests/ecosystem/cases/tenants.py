@@ -3,9 +3,7 @@
 import json
 from itertools import cycle
 
-from django.conf import settings
 from django.db import connection, models, transaction
-from django.test import override_settings
 from django_tenants.models import DomainMixin, TenantMixin
 from django_tenants.utils import schema_context
 
@@ -97,7 +95,7 @@ def delete_in_one_schema(step):
 
 
 def defer_in_each_schema(step):
-    @webhooks_app.defer_model_events()
+    @transaction.atomic
     def update():
         rename()
         add_line()
@@ -108,12 +106,12 @@ def defer_in_each_schema(step):
 
 def defer_around_the_schemas(step):
     create_silently()
-    step("update", webhooks_app.defer_model_events()(lambda: visit(rename)))
+    step("update", transaction.atomic(lambda: visit(rename)))
 
 
 def defer_in_one_schema_and_visit_both(step):
     @schema_context("a")
-    @webhooks_app.defer_model_events()
+    @transaction.atomic
     def update():
         visit(rename)
 
@@ -127,7 +125,7 @@ def update_a_shared_row(step):
 
     step("create", Plan.objects.create)
     step("update from each schema", update)
-    step("defer the updates from each schema", webhooks_app.defer_model_events()(update))
+    step("defer the updates from each schema", transaction.atomic(update))
     step(
         "hide from one schema and show from the other",
         lambda: visit(lambda: save(load(Plan), is_public=False), lambda: save(load(Plan), is_public=True)),
@@ -143,8 +141,7 @@ def check_current_code():
         related=["lines"],
     )
     check_debouncing()
-    with override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}):
-        check_deferred_transaction()
+    check_deferred_transaction()
 
 
 def check_deferred_transaction():

@@ -46,9 +46,9 @@ def record_release(module) -> int:
 
 def check_working_tree(module) -> int:
     from .faults import find_faults
-    from .variants import ALL_VARIANTS, DEFAULT_VARIANTS, DEFERRED_VARIANTS
+    from .variants import ALL_VARIANTS, DEFAULT_VARIANTS
 
-    variants = ALL_VARIANTS if "--all" in sys.argv else [*DEFAULT_VARIANTS, *DEFERRED_VARIANTS]
+    variants = ALL_VARIANTS if "--all" in sys.argv else DEFAULT_VARIANTS
     reports = [find_faults(case, variants) for case in module.CASES]
     results = {}
     for report in reports:

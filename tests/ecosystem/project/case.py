@@ -50,6 +50,7 @@ class Case:
             reads of the serializer, the condition and the tenant are then routed to the replica.
         arguments: Further arguments of `connect_model()`, which take precedence over a variant's.
         has_mirror: Whether statement 2 applies. If not, the comparison with the release checks the events.
+        reads_cache: Whether the serializer reads a shared cache, so that an event can precede its correction.
     """
 
     model: type[models.Model]
@@ -69,6 +70,7 @@ class Case:
     needs_primary: bool = False
     arguments: Mapping[str, Any] = field(default_factory=dict)
     has_mirror: bool = True
+    reads_cache: bool = False
 
 
 def save(row, update_fields=None, **values):

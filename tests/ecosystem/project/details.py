@@ -14,7 +14,6 @@ class State:
     """The switches of the current run.
 
     Attributes:
-        is_deferred: Whether DEFER_MODEL_EVENTS is on, so that an event shows the end of its transaction.
         has_replica: Whether reads go to the replica.
         is_pinned: Whether the package's own reads stay on the primary, although there is a replica.
         is_in_callback: Whether a function that was passed to `connect_model()` is running.
@@ -23,7 +22,6 @@ class State:
     """
 
     is_connected: bool = False
-    is_deferred: bool = False
     has_replica: bool = False
     has_other_spelling: bool = False
     is_pinned: bool = False

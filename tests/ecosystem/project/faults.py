@@ -67,8 +67,9 @@ def _check_variant(report, variant, record_unconnected):
     ]
     if case.has_mirror:
         faults += _check_each(partial(statements.check_mirror, options), plain)
-        faults += _check_each(partial(statements.check_data_was_stored, options), unconnected, plain)
         faults += _check_each(partial(statements.check_unchanged_rows, options), unconnected, plain)
+    if case.has_mirror and not case.reads_cache:
+        faults += _check_each(partial(statements.check_data_was_committed, options), unconnected, plain)
     report.add(f"{name}, {mode}", faults)
 
     def compare(details):

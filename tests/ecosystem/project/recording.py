@@ -51,6 +51,7 @@ class Step:
         stored: The contents of all tables and files afterward.
         rows: The connected rows afterward.
         versions: Every version of those rows that existed during the operation, if that was recorded.
+        committed: The versions that another connection could see.
         is_explicit: Whether the operation called `emit_model_events()`.
     """
 
@@ -61,6 +62,7 @@ class Step:
     stored: list[str]
     rows: list[Version]
     versions: list[Version]
+    committed: list[Version]
     events: list[Event]
     logs: list[str]
     notes: Any
@@ -114,6 +116,7 @@ class Recorder:
         self.records_versions = records_versions
         self.steps = []
         self.versions = []
+        self.committed = []
 
     def run_step(self, name, operation, *, raises=(), notes=None):
         """Run an operation and return its result.
@@ -124,6 +127,7 @@ class Recorder:
         """
         assert name not in (step.name for step in self.steps), f"Two steps are named {name!r}."
         self.versions = read_versions(self.case) if self.records_versions else []
+        self.committed = list(self.versions)
         log = BufferingHandler(capacity=1000)
         log.setLevel(logging.WARNING)
         state.has_emitted = False
@@ -145,6 +149,7 @@ class Recorder:
             stored=database.dump(),
             rows=read_versions(self.case),
             versions=self.versions,
+            committed=self.committed,
             events=[parse_event(*entry) for entry in database.take_outbox_entries()],
             logs=[log.format(record) for record in log.buffer],
             notes=notes,
@@ -169,6 +174,7 @@ class Recorder:
         result = execute(sql, *arguments)
         if WRITE.match(sql):
             self.versions += read_versions(self.case)
+            transaction.on_commit(lambda: self.committed.extend(read_versions(self.case)))
         return result
 
 

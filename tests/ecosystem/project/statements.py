@@ -34,7 +34,7 @@ def compare_outcomes(expected_steps, steps):
 def check_mirror(options, steps):
     """Statement 2: a receiver that applies the events has each tenant's stored rows after every operation.
 
-    The previous tenant of a row is not notified of a move, so the mirror holds only a row's latest tenant.
+    The mirror holds one tenant for each row, so a row that moves must be deleted for its previous tenant.
     """
     mirror = {}
     for step in steps:
@@ -55,10 +55,10 @@ def _apply_event(mirror, event):
     if event.action != "deleted":
         mirror[data["id"]] = (event.tenant, data)
     if event.action == "created":
-        return "The row already exists" if known else None
+        return "The row already exists" if known and (tenant or not event.tenant) else None
     if known is None:
         return "The row does not exist"
-    if event.action == "deleted" and event.tenant != tenant:
+    if event.tenant != tenant:
         return f"The row belongs to {tenant}"
     if "_previous" in event.data:
         previous = {key: value for key, value in event.data["_previous"].items() if key not in UNSTORED_KEYS}
@@ -68,14 +68,17 @@ def _apply_event(mirror, event):
     return None
 
 
-def check_data_was_stored(options, unconnected_steps, steps):
-    """Statement 2: each event shows a version that the database held during the operation, for its tenant."""
+def check_data_was_committed(options, unconnected_steps, steps):
+    """Statement 2: each event shows a version that was committed during the operation, for its tenant.
+
+    A deleted row is shown as it was before the deletion, which can be in the same transaction.
+    """
     for unconnected, step in zip(unconnected_steps, steps, strict=False):
-        visible = _list_visible(options, unconnected.versions)
-        versions = {_to_text([version.tenant, data]) for version, data in visible}
         for event in step.events:
+            stored = unconnected.versions if event.action == "deleted" else unconnected.committed
+            versions = {_to_text([version.tenant, data]) for version, data in _list_visible(options, stored)}
             if _to_text([event.tenant, _get_stored_data(event)]) not in versions:
-                yield step.name, f"2: This was never stored: {event}"
+                yield step.name, f"2: This was never committed: {event}"
 
 
 def check_unchanged_rows(options, unconnected_steps, steps):

@@ -6,9 +6,7 @@ from dataclasses import dataclass, replace
 from itertools import product
 from typing import NamedTuple
 
-from django.conf import settings
 from django.db import connections
-from django.test import override_settings
 
 from tests.ecosystem.cases.models import module
 from webhooks_app import connect_model
@@ -19,15 +17,11 @@ from .recording import MODES, record_case, serialize_columns, serialize_stored
 
 @dataclass(frozen=True)
 class Options:
-    """The arguments of `connect_model()`. `columns_only` leaves out `related` and the case's own data.
-
-    `is_deferred` turns on DEFER_MODEL_EVENTS.
-    """
+    """The arguments of `connect_model()`. `columns_only` leaves out `related` and the case's own data."""
 
     columns_only: bool = False
     condition: bool = False
     only_if_changed: bool = False
-    is_deferred: bool = False
 
 
 OPTIONS = {
@@ -36,10 +30,6 @@ OPTIONS = {
     "condition": Options(condition=True),
     "only_if_changed": Options(only_if_changed=True),
     "condition and only_if_changed": Options(condition=True, only_if_changed=True),
-    "related, deferred": Options(is_deferred=True),
-    "condition and only_if_changed, deferred": Options(
-        condition=True, only_if_changed=True, is_deferred=True
-    ),
 }
 REPLICA = "a replica"
 RECEIVERS = "idle receivers"
@@ -61,11 +51,6 @@ DEFAULT_VARIANTS = [
     Variant("related", "autocommit"),
     Variant("only_if_changed", "autocommit"),
     Variant("condition and only_if_changed", "atomic", DETAILS),
-]
-# The releases do not have the setting.
-DEFERRED_VARIANTS = [
-    Variant("related, deferred", "autocommit"),
-    Variant("condition and only_if_changed, deferred", "atomic", DETAILS),
 ]
 
 
@@ -98,9 +83,6 @@ def connect(case, options):
         "include_previous": options.only_if_changed,
         **case.arguments,
     }
-    state.is_deferred = options.is_deferred
-    if options.is_deferred:
-        override_settings(WEBHOOKS={**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}).enable()
     connect_model(case.model, **arguments)
     case.connect()
     state.is_connected = True

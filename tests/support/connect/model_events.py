@@ -42,9 +42,6 @@ def count_queries(write: Any) -> int:
     return sum(not sql.startswith("BEGIN") for sql in statements)
 
 
-@pytest.fixture
-def deferring(settings: Any) -> None:
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEFER_MODEL_EVENTS": True}
 
 
 @pytest.fixture

@@ -1,9 +1,9 @@
 """The private methods, caches and queries of models."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from django.db.models import Model, QuerySet
+from django.db.models import Model, QuerySet, deletion
 from django.utils.functional import LazyObject
 
 # The method that a save calls for each of its tables. It returns whether it has updated an existing row.
@@ -12,6 +12,9 @@ SAVE_TABLE: Final = "_save_table"
 DO_UPDATE: Final = "_do_update"
 # The attribute of an instance that holds the results of `prefetch_related()`.
 PREFETCH_CACHE: Final = "_prefetched_objects_cache"
+# The class whose `delete()` removes the rows of a `delete()` call. It sends `post_delete` for the rows of a
+# model in the opposite order of `pre_delete`.
+Collector: Any = deletion.Collector
 
 
 class TableWrite(NamedTuple):
@@ -40,6 +43,11 @@ def parse_table_write(args: Sequence[Any], kwargs: Mapping[str, Any]) -> TableWr
 def parse_updated_values(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[Any, Any]:
     """Return the value that a call of `DO_UPDATE` assigns to each field."""
     return {field: value for field, _, value in (kwargs["values"] if "values" in kwargs else args[3])}
+
+
+def get_collected(collector: Any) -> Mapping[type[Model], Collection[Model]]:
+    """Return the instances that a `Collector` deletes with signals, by sender."""
+    return collector.data  # type: ignore[no-any-return]
 
 
 def unwrap_lazy_object(value: Any) -> Any:

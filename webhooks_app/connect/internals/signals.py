@@ -14,14 +14,21 @@ def list_receivers(signal: ModelSignal, sender: type[Model]) -> list[Callable[..
 
 
 def run_last(signal: ModelSignal, sender: type[Model], function: Callable[..., None]) -> None:
-    """Move a receiver behind the other synchronous ones, so that it sees what they write.
-
-    Disconnecting and connecting it instead would let another thread send the signal in between.
-    """
+    """Move a receiver behind the other synchronous ones, so that it sees what they write."""
     if function in map(_unwrap, signal._live_receivers(sender)[0][:-1]):
-        with signal.lock:
-            signal.receivers = sorted(signal.receivers, key=lambda entry: entry[0][0] == id(function))
-            signal.sender_receivers_cache.clear()
+        _sort_receivers(signal, lambda key: key == id(function))
+
+
+def run_first(signal: ModelSignal, function: Callable[..., None]) -> None:
+    """Move a receiver in front of the others."""
+    _sort_receivers(signal, lambda key: key != id(function))
+
+
+def _sort_receivers(signal: ModelSignal, is_later: Callable[[Any], bool]) -> None:
+    """Disconnecting and connecting a receiver would let another thread send the signal in between."""
+    with signal.lock:
+        signal.receivers = sorted(signal.receivers, key=lambda entry: is_later(entry[0][0]))
+        signal.sender_receivers_cache.clear()
 
 
 def _unwrap(receiver: Callable[..., Any]) -> Callable[..., Any]:

@@ -18,6 +18,21 @@ def has_changed(before: Any, after: Any, paths: Collection[str]) -> bool:
     return any(_differ(old, new) or (new is ... and _differ(before, after)) for old, new in pairs)
 
 
+def has_lasting_change(before: Any, after: Any, again: Any) -> bool:
+    """Return whether the JSON values differ, ignoring what differs in every serialization, such as the time.
+
+    `after` and `again` are two serializations of the same state.
+    """
+    if not _differ(after, again):
+        return _differ(before, after)
+    values = (before, after, again)
+    if all(isinstance(value, dict) for value in values) and before.keys() == after.keys() == again.keys():
+        return any(has_lasting_change(before[name], after[name], again[name]) for name in before)
+    if all(isinstance(value, list) for value in values) and len(before) == len(after) == len(again):
+        return any(map(has_lasting_change, before, after, again))
+    return isinstance(after, dict | list) or type(before) is not type(after)
+
+
 def _differ(old: Any, new: Any) -> bool:
     """Compare JSON values. Python's own comparison treats `true` and `1` as equal."""
     if old != new:

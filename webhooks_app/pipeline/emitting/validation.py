@@ -63,7 +63,7 @@ def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime
         type=_clean_type(values["type"]),
         data=values["data"],
         schema_class=get_schema_class(values["data"]),
-        tenant_id=(tenant_id := _clean_reference("tenant", values.get("tenant"))),
+        tenant_id=(tenant_id := clean_tenant(values.get("tenant"))),
         identity_id=_clean_reference("identity", values.get("identity")),
         owner=_clean_owner(owner),
         owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
@@ -84,7 +84,7 @@ def build_event_key(event_id: object, tenant: object, environment: object) -> Ev
     cleaned_id = _clean_event_id(event_id)
     if cleaned_id is None:
         raise InvalidEvent("event_id", "is required")
-    return EventKey(cleaned_id, _clean_reference("tenant", tenant), _clean_environment(environment))
+    return EventKey(cleaned_id, clean_tenant(tenant), _clean_environment(environment))
 
 
 def _clean_type(value: object) -> str:
@@ -93,6 +93,11 @@ def _clean_type(value: object) -> str:
     if value.startswith(RESERVED_TYPE_PREFIX):
         raise InvalidEvent("type", "must not start with 'webhook.', which is reserved for operational events")
     return to_plain_text(value)
+
+
+def clean_tenant(value: object) -> str | None:
+    """Return the ID that events store for the `tenant` argument."""
+    return _clean_reference("tenant", value)
 
 
 def _clean_subject(value: object) -> str | None:

@@ -1,8 +1,10 @@
 """An event for which any process had a handler is never ignored, and a mistyped handler is logged."""
 
 from datetime import timedelta
+from functools import partial
 
 import pytest
+from asgiref.sync import async_to_sync
 
 from tests.support.pipeline.fixtures import clock
 from tests.support.providers.requests import NOW, REQUESTS
@@ -116,6 +118,96 @@ def test_finished_handler_is_not_repeated_after_a_deployment(deployed, expected_
     retry()
     assert "".join(calls) == expected_calls
     assert get_outcomes() == {("pending" if error else "processed", error)}
+
+
+@pytest.mark.parametrize(("outdated", "current"), [(["a"], ["a2", "b"]), (["a", "b"], ["ab"])])
+def test_outdated_worker_does_not_call_handlers_that_have_been_split_or_merged(outdated, current):
+    calls = []
+    deploy(calls, *current)
+    receive("stripe")
+    for names in (outdated, current):
+        deploy(calls, *names)
+        retry()
+    assert (calls, get_outcomes()) == ([name[0] for name in current], {("processed", "")})
+
+
+class Handler:
+    def __init__(self, calls):
+        self.calls = calls
+
+    def handle(self, webhook):
+        self.calls.append(type(self).__name__)
+
+
+class Old(Handler):
+    pass
+
+
+class New(Handler):
+    pass
+
+
+def make_partials(calls):
+    def old(calls, webhook):
+        calls.append("Old")
+
+    def new(calls, webhook):
+        calls.append("New")
+
+    return partial(old, calls), partial(new, calls)
+
+
+def make_methods(calls):
+    return Old(calls).handle, New(calls).handle
+
+
+def make_lambdas(calls):
+    return lambda webhook: calls.append("Old"), lambda webhook: calls.append("New")
+
+
+def register(*functions):
+    forget_handlers()
+    for function in functions:
+        webhook_handler("stripe")(function)
+
+
+@pytest.mark.parametrize("make", [make_partials, make_methods, make_lambdas])
+def test_handler_that_is_added_in_front_is_not_taken_for_a_finished_one(make):
+    def fail_once(webhook):
+        assert webhook.attempt > 1
+
+    calls = []
+    old, new = make(calls)
+    register(old, fail_once)
+    receive("stripe")
+    process_due()
+    register(new, old, fail_once)
+    retry()
+    if make is make_lambdas:
+        assert (calls, get_outcomes()) == (["Old"], {("pending", "handler_missing")})
+    else:
+        assert (calls, get_outcomes()) == (["Old", "New"], {("processed", "")})
+
+
+@pytest.mark.parametrize("make", [make_partials, make_methods, make_lambdas])
+def test_outdated_worker_does_not_record_its_handler_as_a_new_one(make):
+    calls = []
+    old, new = make(calls)
+    register(new, old)
+    receive("stripe")
+    for functions in ([old], [new, old]):
+        register(*functions)
+        retry()
+    assert (sorted(calls), get_outcomes()) == (["New", "Old"], {("processed", "")})
+
+
+def test_wrapped_coroutine_function_is_known_by_its_own_path():
+    async def handle(webhook):
+        pass
+
+    register(async_to_sync(handle))
+    receive("stripe")
+    assert InboundEvent.objects.get().handlers == [f"{__name__}.{handle.__qualname__}"]
 
 
 def work(limit):

@@ -4,6 +4,7 @@ An event stores the names of the handlers that it expects. Those of a worker can
 outdated or because a handler has been added, removed or renamed since.
 """
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
@@ -39,6 +40,9 @@ def plan_calls(expected: Sequence[str], available: Sequence[str], finished: Coll
     if not available:
         return HandlerPlan({}, list(expected), is_complete=False)
     known = [name for name in expected if name != ANY_HANDLER]
+    if shifted := _list_shifted(known, available, finished):
+        others = [name for name in available if name in known and name not in shifted]
+        return HandlerPlan({name: name for name in others if name not in finished}, known, is_complete=False)
     absent = list_absent(known, available)
     added = [name for name in available if name not in known]
     names = {name: name for name in available}
@@ -46,11 +50,32 @@ def plan_calls(expected: Sequence[str], available: Sequence[str], finished: Coll
     if len(added) == len(absent):
         names.update(zip(added, absent, strict=True))
         is_complete = True
-    elif added and any(name in finished for name in absent):
-        # Any of the added handlers could be the finished one under a new name.
+    elif added and absent:
+        # Any added handler could be an absent one, which has finished or which another worker will call.
         names = {name: name for name in available if name in known}
         is_complete = False
     else:
         known += added
     calls = {name: recorded for name, recorded in names.items() if recorded not in finished}
     return HandlerPlan(calls, known, is_complete)
+
+
+def _list_shifted(known: Sequence[str], available: Sequence[str], finished: Collection[str]) -> list[str]:
+    """Return the available names that can stand for another function in the event.
+
+    Handlers that share a path, such as lambdas, are numbered. Adding or removing one renumbers the others.
+    """
+    known_counts, counts, finished_counts = (
+        Counter(map(_get_path, names)) for names in (known, available, finished)
+    )
+    paths = {
+        path
+        for path, count in counts.items()
+        if (finished_counts[path] and count > known_counts[path])
+        or max(count, finished_counts[path]) < known_counts[path]
+    }
+    return [name for name in available if _get_path(name) in paths]
+
+
+def _get_path(name: str) -> str:
+    return name.partition("#")[0]

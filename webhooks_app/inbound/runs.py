@@ -19,7 +19,6 @@ from ..db.late_begin import atomic_from_first_write
 from ..db.routers import APP_LABEL, get_handler_database
 from ..db.transactions import open_cursor
 from ..models import HandlerRun, InboundEvent
-from ..runtime.callbacks import get_function_name
 from .lost_writes import WriteWatch
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -133,6 +132,6 @@ def _count_callbacks(aliases: list[str]) -> int:
     """Count the project's waiting `on_commit()` callbacks, except those that it allows to fail."""
     waiting: list[Any] = [entry for alias in aliases for entry in connections[alias].run_on_commit]
     return sum(
-        not is_robust and not get_function_name(callback).startswith(f"{APP_LABEL}.")
+        not is_robust and not str(getattr(callback, "__module__", "")).startswith(f"{APP_LABEL}.")
         for _, callback, is_robust in waiting
     )

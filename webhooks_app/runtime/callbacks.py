@@ -1,8 +1,11 @@
 """Call the handlers and listeners that a project registers."""
 
 from collections.abc import Callable
-from inspect import isasyncgen, iscoroutine, isgenerator
+from functools import partial
+from inspect import isasyncgen, iscoroutine, isgenerator, ismethod
 from typing import TypeVar
+
+from asgiref.sync import AsyncToSync
 
 T = TypeVar("T")
 
@@ -26,6 +29,16 @@ def call_synchronously(function: Callable[[T], object], argument: T) -> None:
 
 
 def get_function_name(function: Callable[..., object]) -> str:
-    """Return the dotted path of a function, or of the class of another callable."""
+    """Return the dotted path of a function, or of the class of another callable.
+
+    The path identifies a handler or listener, so it is not that of a wrapper or base class that others share.
+    """
+    if isinstance(function, partial):
+        return get_function_name(function.func)
+    if isinstance(function, AsyncToSync):
+        return get_function_name(function.awaitable)
+    if ismethod(function):
+        owner = function.__self__ if isinstance(function.__self__, type) else type(function.__self__)
+        return f"{get_function_name(owner)}.{get_function_name(function.__func__).rpartition('.')[2]}"
     module = getattr(function, "__module__", type(function).__module__)
     return f"{module}.{getattr(function, '__qualname__', type(function).__name__)}"

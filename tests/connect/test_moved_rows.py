@@ -7,6 +7,7 @@ import pytest
 from django.db import transaction
 from django.db.models import Value
 from django.db.models.signals import post_save, pre_save
+from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, count_queries
 from tests.support.connect.models import Coupon, Gift, Invoice, Line, Order
@@ -78,11 +79,12 @@ def test_row_follows_the_objects_that_lead_to_its_tenant(tables, arguments, opti
 
 
 @options
-def test_previous_tenant_gets_no_edit_of_the_transaction(tables, options):
+@pytest.mark.parametrize("fields", [None, ["total"]])
+def test_previous_tenant_gets_no_edit_of_the_transaction(tables, fields, options):
     order = Order.objects.create(name="a")
     connect(get_total, tenant="name", **options)
     with transaction.atomic():
-        save(order, total=5)
+        save(order, fields, total=5)
         save(order, name="b")
     assert sent() == MOVED
 
@@ -213,3 +215,23 @@ def test_row_that_loses_the_object_with_its_tenant(tables, settings, caplog, req
     invoice.delete()
     assert sent() == [("deleted", "a", 0), *([] if require_tenant else [("created", None, 0)])]
     assert caplog.messages == []
+
+
+class NameSerializer(serializers.Serializer):
+    name = serializers.CharField()
+
+
+@options
+@pytest.mark.parametrize("require_tenant", [False, True])
+@pytest.mark.parametrize(
+    "serializer", [NameSerializer, lambda row: {"name": row.name}], ids=["DRF", "function"]
+)
+@pytest.mark.parametrize("path", ["coupon_id", "coupon.name", "order.coupon.pk", "order.coupon.name"])
+def test_deletion_clears_a_key_on_the_path(tables, configure, path, serializer, require_tenant, options):
+    coupon = Coupon.objects.create(pk=7, name="7")
+    Order.objects.create(coupon=coupon, name="x").lines.create(name="x")
+    configure(REQUIRE_TENANT=require_tenant)
+    connect(serializer, Line if path.startswith("order") else Order, tenant=path, **options)
+    coupon.delete()
+    data = {"name": "x"}
+    assert sent() == [("deleted", "7", data), *([] if require_tenant else [("created", None, data)])]

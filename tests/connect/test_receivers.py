@@ -268,3 +268,15 @@ def test_no_statement_separates_a_row_from_its_event(order, listen, write):
     with connection.execute_wrapper(observe):
         run(order)
     assert states == {(0, 0), (1, 1)}
+
+
+@pytest.mark.parametrize("options", [{}, {"only_if_changed": True}])
+@pytest.mark.parametrize("subclass", [Gift, RushOrder])
+@pytest.mark.parametrize("total", [0, 5])
+def test_connections_that_share_a_type_emit_it_once(tables, listen, total, subclass, options):
+    order = subclass.objects.create()
+    for model in (Order, subclass):
+        connect(lambda row: (row.lines.count(), row.total), model, related=["lines"], **options)
+    listen(post_save, Line, lambda **_: Order.objects.update(total=total))
+    order.lines.create()
+    assert updates() == [[1, 0], *([[1, total]] if total else [])]

@@ -88,7 +88,8 @@ def _counts(binding: Binding, watch: Watch) -> bool:
     if not isinstance(watch, RowWatch):
         return watch.is_django_field
     if watch.is_for_tenant:
-        return watch.foreign_key is not None  # Such as a membership, which the connected row outlives.
+        # The connected row outlives an object such as a membership, and one whose key is cleared.
+        return watch.foreign_key is not None or watch.updated_key is not None
     key = watch.updated_key
     if key is None or binding.read_attributes is None:
         return True

@@ -44,6 +44,11 @@ class Entry:
     is_deleted: bool = False
     is_removed: bool = False
 
+    def stands_for(self, binding: Binding, *, any_table: bool) -> bool:
+        """Return whether the entry also counts for another binding of its row. See `find_last_entry()`."""
+        is_same_table = get_concrete_model(self.binding.model) is get_concrete_model(binding.model)
+        return is_same_table or (any_table and self.type in binding.events.values())
+
     def take_new_snapshot(self, using: str) -> Snapshot:
         """Serialize the stored row again, for the entry's event."""
         row = load_row(self.binding.model, self.pk, using)
@@ -69,13 +74,8 @@ def list_entries(binding: Binding, pk: Any, using: str) -> Iterator[Entry]:
 
 def find_last_entry(binding: Binding, pk: Any, using: str, *, any_table: bool = False) -> Entry | None:
     """With `any_table`, include the events that a parent or child model emitted in place of `binding`."""
-    table = get_concrete_model(binding.model)
-    for entry in list_entries(binding, pk, using):
-        if get_concrete_model(entry.binding.model) is table:
-            return entry
-        if any_table and entry.type in binding.events.values():
-            return entry
-    return None
+    entries = list_entries(binding, pk, using)
+    return next((entry for entry in entries if entry.stands_for(binding, any_table=any_table)), None)
 
 
 def has_open_event(binding: Binding, pk: Any, using: str) -> bool:

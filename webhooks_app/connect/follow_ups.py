@@ -15,15 +15,16 @@ from ..core.json.numbers import loads_exact
 from ..db.schemas import activate_tenant
 from ..db.transactions import open_cursor
 from ..models import OutboxEntry
+from ..pipeline.emitting.sequences import base_model
 from . import observers
 from .affected import record_changes
-from .bindings import DELETED, UPDATED
+from .bindings import DELETED, UPDATED, registry
 from .changes import build_recheck
 from .contexts import run_with_variables
 from .entries import Entry
 from .instances import load_row
 from .outbox import writes_after_commit
-from .recording import log_lost_change, write_transition
+from .recording import Change, log_lost_change, write_transition
 from .related_saves import RelatedWrite
 from .snapshots import EXCLUDED, Snapshot, get_audience, has_moved, take_snapshot, to_json
 from .transactions import ensure_transaction
@@ -69,7 +70,7 @@ class FollowUp:
     def finish(self) -> None:
         """Compare the rows, and report those that the receivers have attached the saved row to."""
         found = [change for write in self.related for change in write.find_changes(is_exact=False)]
-        by_key = {change.binding.identify_row(change.pk, self.using): change for change in found}
+        by_key = {self._find_key(change): change for change in found}
         keys = [key for key in dict.fromkeys([*self.keys, *by_key]) if key in self.reports]
         last_events = self._list_last_events() if keys else {}
         for key in keys:
@@ -82,6 +83,16 @@ class FollowUp:
         if others := [change for key, change in by_key.items() if key not in self.reports]:
             with ensure_transaction(self.using):
                 record_changes(others, self.using)
+
+    def _find_key(self, change: Change) -> Hashable:
+        """Return the key of a row's report. A proxy or a child model can have emitted in its place."""
+        base = base_model(change.binding.model)
+        for binding in (change.binding, *registry.values()):
+            key = binding.identify_row(change.pk, self.using)
+            report = self.reports.get(key) if base_model(binding.model) is base else None
+            if report and report.entry.stands_for(change.binding, any_table=True):
+                return key
+        return change.binding.identify_row(change.pk, self.using)
 
     def _list_last_events(self) -> dict[str, str]:
         if self.position is None:

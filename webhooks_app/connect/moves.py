@@ -28,11 +28,13 @@ _NO_ORIGIN = _Origin()
 _origins: TransactionHistory[_Origin] = TransactionHistory()
 
 
-def prepare_save(binding: Binding, instance: Model, values: Mapping[Any, Any], using: str) -> None:
+def prepare_save(
+    binding: Binding, instance: Model, values: Mapping[Any, Any], using: str, *, is_only_save: bool
+) -> None:
     """Take a snapshot if an `UPDATE` statement that assigns `values` to these fields can move the row."""
     key = binding.tenant_field
-    # With several tables, the first statement changes the data, and a later one can change the tenant.
-    if key is not None and key not in values and not instance._meta.parents:
+    # With several saves or tables, the first statement changes the data, and a later one can move the row.
+    if key is not None and key not in values and is_only_save and not instance._meta.parents:
         return
     pk = binding.get_pk(instance)
     origin = _read_origin(binding, pk, using)

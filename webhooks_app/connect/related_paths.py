@@ -1,6 +1,6 @@
 """Turn the paths in the arguments `related` and `tenant` into watches."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple, cast
@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 from django.db.models import ForeignObjectRel, ManyToOneRel, Model
 
 from ..exceptions import ConfigurationError
-from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
+from .relations import LinkWatch, RowWatch, Watch, get_concrete_model, is_updated_by_deletion
 
 
 class _Path(NamedTuple):
@@ -34,7 +34,19 @@ def build_watches(model: type[Model], related: Sequence[str], tenant: Any) -> li
     watches = _build_watches(paths, lead_to_tenant=tenant is not None and tenant_path is None)
     for watch in _build_watches([tenant_path] if tenant_path else [], lead_to_tenant=True):
         watches.append(replace(cast("RowWatch", watch), is_for_tenant=True))
-    return watches
+    return [*watches, *(_watch_updated_keys(tenant_path) if tenant_path else [])]
+
+
+def _watch_updated_keys(tenant_path: _Path) -> Iterator[RowWatch]:
+    """Watch the deletions that change a key on the way to the tenant, as with `SET_NULL`."""
+    prefix = ""
+    for key in (*tenant_path.relations, tenant_path.field):
+        prefix = f"{prefix}{key.name}__"
+        if is_updated_by_deletion(key):
+            model = get_concrete_model(key.remote_field.model)
+            yield RowWatch(
+                model, prefix, includes_saves=False, updated_key=key, leads_to_tenant=True, is_for_tenant=True
+            )
 
 
 def _parse_tenant_path(model: type[Model], tenant: Any) -> _Path | None:

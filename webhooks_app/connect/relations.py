@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeGuard
 
 from django.db import models
 from django.db.models import ForeignKey, ManyToManyField, Model, Q
@@ -18,7 +18,7 @@ class RowWatch:
         prefix: The lookup that leads from the connected model to the related model, such as "lines__".
         includes_saves: Whether saving a related row counts as a change. Deleting one always counts.
         foreign_key: The related model's foreign key that leads back towards the connected model, if any.
-        updated_key: The connected model's foreign key, if the watch exists because a deletion updates it.
+        updated_key: The foreign key to the related model, if the watch exists because a deletion updates it.
         leads_to_tenant: Whether a change of a related row can give the connected row another tenant.
         is_for_tenant: Whether the watch exists only because the path of `tenant` leads through the relation.
         path: The accessor names that lead to the related model, as in `related`.
@@ -179,8 +179,12 @@ def watch_set_null(model: type[Model], register: Callable[[list[Watch]], None]) 
             [RowWatch(get_concrete_model(target), f"{field.name}__", includes_saves=False, updated_key=field)]
         )
 
+    for field in filter(is_updated_by_deletion, model._meta.fields):
+        lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)
+
+
+def is_updated_by_deletion(field: Any) -> TypeGuard["ForeignKey[Any, Any]"]:
+    """Return whether `field` is a foreign key that gets another value when its object is deleted."""
     database_cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 has added it.
     without_update = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING, database_cascade)
-    for field in model._meta.fields:
-        if isinstance(field, ForeignKey) and field.remote_field.on_delete not in without_update:
-            lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)
+    return isinstance(field, ForeignKey) and field.remote_field.on_delete not in without_update

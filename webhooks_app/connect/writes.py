@@ -88,7 +88,8 @@ class Write:
             if binding.compares_states or binding.is_suppressed:
                 continue
             if changes.can_leave_tenant(binding, binding.get_pk(self.instance), self.using):
-                moves.prepare_save(binding, self.instance, values, self.using)
+                is_only_save = self.own_depth is not None
+                moves.prepare_save(binding, self.instance, values, self.using, is_only_save=is_only_save)
 
     def mark_stored(self) -> None:
         """Queue the changes of other rows, and commit them before the receivers if that is possible."""

@@ -162,10 +162,19 @@ CASES = [
     Case(
         Invoice,
         lambda invoice: {"customer": invoice.customer_id},
-        [change_the_customer, delete_after_the_customer],
+        [change_the_customer],
         tenant="customer.org",
         annotate=lambda invoice: getattr(invoice.customer, "acting_user", None),
         runs_usual=False,
+    ),
+    Case(
+        Invoice,
+        lambda invoice: {"customer": invoice.customer_id},
+        [delete_after_the_customer],
+        tenant="customer.org",
+        annotate=lambda _: None,
+        runs_usual=False,
+        has_mirror=False,  # The instance still has its customer, whose tenant thus gets `deleted` again.
     ),
     Case(
         Shipment,

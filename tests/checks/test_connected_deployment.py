@@ -1,6 +1,5 @@
 """`check --deploy` says whether model events are tested with this version of Django."""
 
-
 import django
 import pytest
 from django.core.checks import INFO, run_checks

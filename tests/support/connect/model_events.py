@@ -42,8 +42,6 @@ def count_queries(write: Any) -> int:
     return sum(not sql.startswith("BEGIN") for sql in statements)
 
 
-
-
 @pytest.fixture
 def tags(tables: None) -> list[Tag]:
     return [Tag.objects.create(name=name) for name in "ab"]

@@ -186,6 +186,7 @@ def test_event_that_is_written_after_the_commit_is_not_lost(tables, monkeypatch,
     def save():
         with TestCase.captureOnCommitCallbacks() as callbacks:
             Order.objects.create(name="first")
+            write_waiting_events("default")
         for callback in callbacks:
             try:
                 callback()

@@ -1,5 +1,6 @@
 """Events show what was committed: one for each row and transaction, in the context of its save."""
 
+import threading
 from contextvars import ContextVar
 
 import pytest
@@ -14,6 +15,7 @@ from rest_framework import serializers
 from tests.support.connect.model_events import connect, events, names, tags, updates
 from tests.support.connect.models import Coupon, Gift, Invoice, Line, Order
 from webhooks_app import emit
+from webhooks_app.models import OutboxEntry
 
 __all__ = ["tags"]
 
@@ -111,6 +113,30 @@ def test_serializer_has_the_context_of_the_save(tables):
             assert describe_context(None) == ["fr", *default[1:]]
     assert events() == [("created", default), ("created", ["de", "Asia/Tokyo", "import"]), ("done", {})]
     assert describe_context(None) == default
+
+
+@pytest.mark.parametrize("options", [{}, {"only_if_changed": True}])
+def test_tenant_from_a_thread_local_variable_is_that_of_the_write(tables, options):
+    state = threading.local()
+    orders = {tenant: Order.objects.create() for tenant in "ab"}
+    connect(
+        names("lines"),
+        related=["lines"],
+        tenant=lambda _: state.tenant,
+        identity=lambda order: order,
+        channels=lambda order: [order],
+        **options,
+    )
+    with transaction.atomic():
+        for tenant, order in orders.items():
+            state.tenant = tenant
+            order.lines.create(name=tenant)
+            Order.objects.create()
+        del state.tenant
+    entries = OutboxEntry.objects.order_by("pk")
+    assert events() == [("updated", "a"), ("created", ""), ("updated", "b"), ("created", "")]
+    assert [entry.tenant_id for entry in entries] == ["a", "a", "b", "b"]
+    assert entries[0].identity_id == str(orders["a"].pk)
 
 
 def test_serializer_does_not_connect_to_its_cache_for_each_save(tables):

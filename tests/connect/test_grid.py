@@ -21,7 +21,7 @@ SAMPLE_SIZE = 800
 EMPTY = {"name": "new", "related": None}
 OLD_EMPTY = {"name": "old", "related": None}
 CREATED = ["created", "acme", {"name": "new"}]
-LOST_TENANT = [["deleted", "stored", {"name": "old"}], ["created", None, {"name": "old"}]]
+LOST_TENANT = [["deleted", "stored"], ["created", None]]
 STORED = {"name": "new", "related": {"id": 1, "name": "new", "items": []}}
 REPORTED_FAULTS = {
     Cell("reverse one-to-one", *values): events
@@ -73,7 +73,7 @@ def agrees(cell, outcome, recorded):
     events = list_own_events(outcome)
     if cell.operation == "delete" and cell.caller != "autocommit":
         return [action for action, _, _ in events] == ["deleted"]
-    if outcome.error and not recorded.events and events == LOST_TENANT:
+    if outcome.error and not recorded.events and [event[:2] for event in events] == LOST_TENANT:
         return "tenant" in cell.reader and cell.state.startswith("deleted")  # The save fails afterwards.
     last_states = [
         [(tenant, data["name"]) for _, tenant, data in each[-1:]]

@@ -11,6 +11,7 @@ from ..exceptions import InvalidEvent
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.validation import clean_tenant
 from .bindings import Binding
+from .recipients import read_argument
 
 # An attribute path such as "customer.organization_id", or a function that takes the instance.
 Value = str | Callable[[Any], Any]
@@ -41,7 +42,7 @@ def omit_blank_subject(values: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def read_tenant(binding: Binding, row: Model) -> str:
     """Return the ID of a row's tenant, or "" if it has none."""
-    return clean_tenant(binding.getters["tenant"](row)) or ""
+    return clean_tenant(read_argument(binding, "tenant", row)) or ""
 
 
 def prepare_draft(binding: Binding, event_type: str, values: Mapping[str, Any], using: str) -> Draft:

@@ -22,8 +22,10 @@ from .entries import has_open_event
 from .hidden_rows import SessionWatch
 from .history import TransactionHistory, is_abandoned
 from .instances import lock_row
+from .recipients import keep_recipients, list_ambient_arguments
 from .recording import Change, prepare_change, record_change
 from .relations import get_concrete_model
+from .snapshots import read_stored_rows, suppress_serializer_errors
 
 
 class _Row(NamedTuple):
@@ -90,6 +92,9 @@ def can_leave_tenant(binding: Binding, pk: Any, using: str) -> bool:
 def enqueue(change: Change, using: str) -> None:
     """Queue a change. The caller must be in a transaction."""
     row = _identify(change.binding, change.pk, using)
+    if change.draft is None and list_ambient_arguments(change.binding):
+        with suppress_serializer_errors(), read_stored_rows(using):  # The error is raised for the event.
+            change.variables = {**change.variables, **keep_recipients(change.binding)}
     _queues.add(using, _build_key(row), change)
     deferral = _deferrals.get(connections[using])
     if deferral is None:  # The transaction is ending, and a serializer has made this change.

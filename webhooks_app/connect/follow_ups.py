@@ -106,10 +106,11 @@ class FollowUp:
         if entry.is_deleted or not binding.reacts_to(UPDATED):
             return
         row_key = binding.get_row_key(entry.pk, self.using)
+        first = None
         if last_events.get(row_key) in (None, entry.event_id):
             with suppress(Exception):  # The serializer can need a transaction.
-                current = self._take_snapshot(entry)
-                if current is None or not _differs(entry.snapshot, current):
+                first = self._take_snapshot(entry)
+                if first is None or not _differs(entry.snapshot, first):
                     return
         with ensure_transaction(self.using):
             row = load_row(binding.model, entry.pk, self.using, lock=True)
@@ -117,8 +118,9 @@ class FollowUp:
             if row is None or current is None:
                 return
             known = self._read_last_event(entry, row_key, current) or entry.snapshot
-            if _differs(known, current) and _differs(known, current, self._take_snapshot(entry)):
-                change = replace(build_recheck(binding, entry.pk), attributes=entry.attributes)
+            if _differs(known, current) and _differs(known, current, first or self._take_snapshot(entry)):
+                change = build_recheck(binding, entry.pk)
+                change = replace(change, attributes=entry.attributes, variables=entry.variables)
                 write_transition(change, row, known, self.using)
 
     def _take_snapshot(self, entry: Entry) -> Snapshot | None:
@@ -154,7 +156,7 @@ class FollowUp:
 
 
 def _differs(known: Snapshot, current: Snapshot, again: Snapshot | None = None) -> bool:
-    """With `again`, which is a second result of `current`, ignore the values that differ in each one."""
+    """With `again`, another snapshot of the same state, ignore the values that differ in each one."""
     if known.is_included != current.is_included or has_moved(known, current):
         return True
     if known.draft is None or current.draft is None:

@@ -224,7 +224,9 @@ def write_transition(change: Change, row: Model, before: Snapshot | None, using:
     entry = Entry(binding, change.pk, snapshot, None, attributes, change.variables, before, occasion=occasion)
     if snapshot.draft is not None and (change.is_explicit or not is_unchanged(binding, before, snapshot)):
         entry.type = event_type
-        _write_event(entry, with_previous_values(binding, snapshot.draft, before, snapshot), using)
+        if change.is_explicit and before and before.has_waiting_change:
+            entry.before = None  # It already includes the bulk update.
+        _write_event(entry, with_previous_values(binding, snapshot.draft, entry.before, snapshot), using)
     elif snapshot.is_included and (snapshot.draft is not None or (before and before.draft is not None)):
         observers.note(entry, using)
         return False  # No event was due, so receivers still have the earlier state.

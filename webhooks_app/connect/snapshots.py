@@ -25,6 +25,7 @@ from .attributes import Attributes
 from .bindings import DELETED, Binding
 from .instances import load_row
 from .loaded import Overlay, Substitute
+from .recipients import read_argument
 
 # The errors that are not the fault of the project's functions. A database error has ended the transaction.
 FATAL_ERRORS: Final = (DatabaseError, InterfaceError, InvalidSetting)
@@ -203,8 +204,8 @@ class _Reader:
                 return Snapshot(True, tenant=read_tenant(binding, row) if binding.follows_moves else None)
             return Snapshot(is_included=True)
         values = {
-            name: kept[name] if name in kept else getter(row)
-            for name, getter in binding.getters.items()
+            name: kept[name] if name in kept else read_argument(binding, name, row)
+            for name in binding.getters
             if self.occasion is not Occasion.OTHER or name not in _SAVE_ARGUMENTS
         }
         draft = prepare_draft(binding, next(iter(self.event_types)), values, self.using)
@@ -297,13 +298,14 @@ def is_unchanged(binding: Binding, before: Snapshot | None, after: Snapshot) -> 
 
 def with_previous_values(binding: Binding, draft: Draft, before: Snapshot | None, after: Snapshot) -> Draft:
     """Add the previous values to `draft`, the event of `after`, if the binding asks for them."""
-    is_known = before is not None and not before.has_waiting_change
-    versions = _pair_versions(before, after) if binding.include_previous and is_known else []
+    versions = _pair_versions(before, after) if binding.include_previous else []
     if not versions or not all(isinstance(data, dict) for pair in versions for data in pair):
         return draft
     previous: dict[str, Any] = {}
     for old, new in versions:
         previous |= find_previous_values(old, new)
+    if not previous and before and before.has_waiting_change:
+        return draft  # An empty object would say that nothing has changed.
     return replace(draft, data={**draft.data, PREVIOUS: previous})
 
 

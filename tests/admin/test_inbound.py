@@ -15,6 +15,7 @@ from tests.support.pages import rows
 from tests.support.pages.admin import list_url, listed, page_url
 from tests.support.providers.signing import handled
 from webhooks_app.admin import base
+from webhooks_app.inbound import webhook_handler
 from webhooks_app.inbound.processing import claim_events, process_due
 from webhooks_app.models import AuditEntry, InboundEvent
 
@@ -196,7 +197,9 @@ def test_only_repeating_calls_a_handler_that_has_finished(boss):
     event = rows.inbound()
     first = handled(event.provider)
     assert "Action completed for 1 item." in confirm(boss, act(boss, "process_selected", event), repeat=True)
-    added = handled(event.provider)
+    added = []
+    webhook_handler(event.provider)(lambda webhook: added.append(webhook))
+    process_due()
     assert (len(first), len(added)) == (1, 1)
     html = act(boss, "repeat_selected", event)
     assert "All handlers of 1 event will run again." in html

@@ -85,7 +85,7 @@ def test_hanging_listener_is_logged_without_further_events(monkeypatch, caplog):
     emit_for("acme")
     worker = loop.Worker()
     try:
-        wait_for(lambda: "send_mail has run for" in caplog.text)
+        wait_for(lambda: "send_mail(*) has run for" in caplog.text)
     finally:
         proceed.set()
         assert worker.drain(TIMEOUT_SECONDS)
@@ -105,6 +105,22 @@ def test_listeners_with_the_same_path_are_each_called_once_in_order():
     inline.run()
     inline.run()
     assert calls == [(event.id, number) for event in events for number in range(3)]
+
+
+def test_waiting_call_does_not_go_to_a_new_listener_with_the_same_path(monkeypatch):
+    calls = []
+
+    def deploy(*patterns):
+        monkeypatch.setattr(listeners, "_listeners", [])
+        for pattern in patterns:
+            on_event(pattern)(lambda event, pattern=pattern: calls.append(pattern))
+
+    deploy("order.*")
+    emit_for("acme")
+    fan_out_without_calls()
+    deploy("ticket.*", "order.*")
+    inline.run()
+    assert calls == ["order.*"]
 
 
 def test_interruption_loses_only_the_call_in_progress():

@@ -31,7 +31,8 @@ _HANDLER_FIX: Final = "Search the log of webhooks_app.inbound for the event's nu
 _FIXES: Final = {
     HANDLER_MISSING: (
         "The workers lack a handler that another process has. Restart them with the current code, and import "
-        "the handler in AppConfig.ready(). If you removed it on purpose, erase the events in the admin."
+        "the handler in AppConfig.ready(). If you removed it on purpose, erase the events in the admin. "
+        'If you split or merged handlers, choose "Repeat all handlers" there.'
     ),
     PROVIDER_CLASS_ERROR: (
         "The events() method of your provider class failed, and the web processes' log says where. Fix it, "

@@ -129,7 +129,10 @@ def on_event(*patterns: str) -> Callable[[L], L]:
 
     def register(function: L) -> L:
         name = get_function_name(function)
-        # Lambdas, and the functions that one factory returns, have the same path.
+        # Lambdas, and the functions that one factory returns, have the same path. A number alone could
+        # stand for a listener of other types after a deployment.
+        if "<" in name:
+            name = f"{name}({', '.join(type_patterns)})"
         if count := sum(listener.name.partition("#")[0] == name for listener in _listeners):
             name = f"{name}#{count + 1}"
         _listeners.append(_Registration(name, type_patterns, function))

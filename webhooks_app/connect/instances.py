@@ -13,6 +13,7 @@ from django.db import connections, router
 from django.db.models import Field, Manager, Model, QuerySet
 from django.db.models.expressions import RawSQL
 
+from ..db.late_begin import begin_with_next_query
 from ..db.routers import read_from
 from .internals.models import Statement, compile_queryset
 
@@ -24,6 +25,8 @@ def get_database(instance: Model, arguments: dict[str, Any]) -> str:
 
 def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> Model | None:
     """Read a row. Return None if it does not exist."""
+    if lock:
+        begin_with_next_query(using)
     locks_in_statement = lock and connections[using].features.has_select_for_no_key_update
     with read_from(using):  # A manager can make further queries, for example to find a subclass.
         if _has_fixed_statement(model) and (
@@ -41,6 +44,7 @@ def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> 
 
 def lock_row(model: type[Model], pk: Any, using: str) -> None:
     """On PostgreSQL, take the lock that an update of the row takes. It does not block foreign key checks."""
+    begin_with_next_query(using)
     if connections[using].features.has_select_for_no_key_update:
         rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk=pk).order_by()
         list(rows.select_for_update(no_key=True).values_list("pk"))
@@ -52,6 +56,7 @@ def read_fields(
     """Return the stored value of each field, for each row that exists. Rows are locked in a fixed order."""
     rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk__in=pks).order_by(model._meta.pk.attname)
     if lock:
+        begin_with_next_query(using)
         rows = rows.select_for_update(no_key=connections[using].features.has_select_for_no_key_update)
     found = rows.values_list("pk", *(field.attname for field in fields))
     return [dict(zip(fields, values, strict=True)) for _, *values in found]

@@ -18,6 +18,7 @@ from django.db.models.signals import post_save, pre_save
 
 from .. import events
 from ..db.broken_transactions import is_broken
+from ..db.late_begin import begin_with_next_query
 from . import changes, hooks, moves, observers
 from .bindings import Binding
 from .follow_ups import FollowUp
@@ -71,6 +72,7 @@ class Write:
         if self.has_begun:
             return
         self.has_begun = True
+        begin_with_next_query(self.using)
         if not is_in_transaction(self.using):
             self.transaction.enter_context(ensure_transaction(self.using))
             self.own_depth = len(get_blocks(connections[self.using]))

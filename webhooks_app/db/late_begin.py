@@ -29,10 +29,18 @@ def atomic_from_first_write(alias: str) -> Iterator[None]:
             connection.execute_wrappers.remove(wrapper)
 
 
+def begin_with_next_query(alias: str) -> None:
+    """Make a read that has to lock its rows start the transaction, if that has been held back."""
+    for wrapper in connections[alias].execute_wrappers:
+        if isinstance(wrapper, _LateBegin):
+            wrapper.is_needed = True
+
+
 class _LateBegin:
     """An execute wrapper that holds back the first BEGIN, and the savepoints that directly follow it."""
 
     def __init__(self) -> None:
+        self.is_needed = False
         self._has_seen_begin = False
         self._held: list[str] = []
 
@@ -47,7 +55,9 @@ class _LateBegin:
         if self._held and sql.startswith("SAVEPOINT"):
             self._held.append(sql)
             return None
-        if self._held and (self._held[-1].startswith("SAVEPOINT") or may_have_written(sql, None)):
+        if self._held and (
+            self.is_needed or self._held[-1].startswith("SAVEPOINT") or may_have_written(sql, None)
+        ):
             while self._held:
                 execute(self._held[0], None, False, context)
                 del self._held[0]

@@ -18,6 +18,7 @@ from ..db.broken_transactions import require_intact_transaction
 from ..db.late_begin import atomic_from_first_write
 from ..db.routers import APP_LABEL, get_handler_database
 from ..db.transactions import open_cursor
+from ..events import write_waiting_events
 from ..models import HandlerRun, InboundEvent
 from .lost_writes import WriteWatch
 
@@ -69,6 +70,8 @@ def call_once(event: InboundEvent, name: str, call: Callable[[], None]) -> bool:
                 stack.enter_context(_commit_and_run_callbacks(each, callback_errors))
             earlier_count = _count_callbacks(aliases)
             _call_and_check_transactions(aliases, call)
+            for each in aliases:  # A serializer's error must precede the first of the commits.
+                write_waiting_events(each)
             # The flag stays if the process dies between the commit and the end of the callbacks.
             run.has_unfinished_callbacks = _count_callbacks(aliases) > earlier_count
             try:

@@ -21,6 +21,7 @@ from tests.support.pipeline.driving import in_threads, run_pipeline
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import connect_model, emit, emit_many
+from webhooks_app.connect.internals.signals import run_first
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import OutboxEntry
 from webhooks_app.testing import captured_events
@@ -251,7 +252,7 @@ def test_connected_model_emits_in_its_transaction(receiver):
         raise KeyError
     with atomic():
         orders.create(name="tagged").tags.add(Tag.objects.using(SHOP).create(name="gift"))
-        assert entries.count() == 1
+    assert entries.count() == 1
     orders.create(name="plain")
     run_pipeline()
     events = sent(receiver, endpoint)
@@ -298,14 +299,20 @@ def test_every_function_stores_the_plain_values(arguments):
 
 @pytest.fixture
 def lock_in_receiver():
-    """After a save, a receiver runs the order's `lock` function, and catches its error."""
+    """After a save, a receiver runs the order's `lock` function, and catches its error.
+
+    The serializer needs that receiver, which therefore runs before the commit.
+    """
 
     def lock(instance, **_):
-        with suppress(DatabaseError):
-            getattr(instance, "lock", int)()
+        if hasattr(instance, "lock"):
+            instance.label = instance.name
+            with suppress(DatabaseError):
+                instance.lock()
 
-    connect_model(Order, events={"updated": "order.updated"}, serializer=lambda order: order.name)
+    connect_model(Order, events={"updated": "order.updated"}, serializer=lambda order: order.label)
     post_save.connect(lock, Order)
+    run_first(post_save, lock)
     yield
     post_save.disconnect(lock, Order)
 

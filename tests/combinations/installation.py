@@ -20,6 +20,7 @@ from webhooks_app import connect_model, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.destinations import https
+from webhooks_app.events import write_waiting_events
 from webhooks_app.models import OutboxEntry
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.pipeline import publisher
@@ -159,6 +160,7 @@ class Installation:
         event_ids = []
         with transaction.atomic(using=outbox):
             yield event_ids
+            write_waiting_events(outbox)
             emitted = entries.filter(pk__gt=last.pk if last else 0)
             event_ids += emitted.values_list("event_id", flat=True)
             emitted.update(recorded_at=self.clock.now())  # The database fills this in from its own clock.

@@ -277,7 +277,7 @@ def test_events_are_retried_after_the_receiver_returns(project: NewProject, serv
 
     receiver.kill()
     pay_order(project, "Dune")
-    project.wait_for(lambda: project.shell(count_attempts) == "3")
+    project.wait_for(lambda: int(project.shell(count_attempts)) >= 3)
     receiver.start()
 
     project.wait_for(lambda: receiver.log.read_text().count("204 Signature verified") == 3)

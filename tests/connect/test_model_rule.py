@@ -342,7 +342,8 @@ def test_deletion_after_the_tenant_relation_has_gone(tables, tenant, expected, s
     (order.coupon if same_object else Coupon.objects.get()).delete()
     order.name = "unsaved"
     order.delete()
-    assert (events(), tenants()) == ([("deleted", "stored")], [expected])
+    assert events() == [("deleted", "stored"), ("created", "stored"), ("deleted", "stored")]
+    assert tenants() == [expected, None, expected]  # The first deletion has moved the row.
 
 
 @pytest.mark.parametrize(("new_tenant", "old_is_deleted"), [("other", False), ("other", True), (None, False)])

@@ -185,7 +185,7 @@ def read_batch(self, request):
 
 
 def retry_all():
-    for event in InboundEvent.objects.all():
+    for event in InboundEvent.objects.order_by("pk"):
         process_again(OPERATOR, event)
     process_due()
 

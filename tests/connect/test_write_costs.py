@@ -3,15 +3,17 @@
 import random
 import sys
 import threading
+from itertools import takewhile
 
 import pytest
 from django.db import connection, transaction
 from django.db.models import F
 from django.db.models.signals import post_delete, post_save
+from django.test.utils import CaptureQueriesContext
 from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, count_queries, events
-from tests.support.connect.models import Box, Item, Label, Line, Option, Order, Part, Tag
+from tests.support.connect.models import Box, Item, Label, Line, Option, Order, Part, Seal, Tag
 from tests.support.pipeline.driving import in_threads
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, suppress_model_events
@@ -139,6 +141,17 @@ def test_new_rows_with_generated_keys_and_links_need_no_lookup(tables):
 
     assert count_queries(create) == 21 + 4
     assert events() == [("created", [10, 10])]
+
+
+def test_key_that_the_database_generates_is_not_looked_up(tables):
+    """A condition with a function such as `gen_random_uuid()` would read the whole table."""
+    box = Box.objects.create(code="a")
+    connect(lambda row: row.seal_set.count(), Box, related=["seal_set"])
+    with CaptureQueriesContext(connection) as queries:
+        Seal(box=box).save()
+    before_insert = takewhile(lambda sql: not sql.startswith("INSERT"), (query["sql"] for query in queries))
+    assert [sql for sql in before_insert if Seal._meta.db_table in sql] == []
+    assert events() == [("updated", 1)]
 
 
 def test_explicit_event_for_each_line_does_not_serialize_the_order_each_time(tables):

@@ -46,8 +46,10 @@ def lock_and_read(
 
 
 def get_related_pk(model: type[Model], instance: Model) -> Any:
-    """Return the primary key that `instance` has in the table of `model`."""
-    return getattr(instance, model._meta.pk.attname)
+    """Return the primary key that `instance` has in the table of `model`, if it has one yet."""
+    pk = getattr(instance, model._meta.pk.attname)
+    # A key with a `db_default` is an expression until the row is inserted.
+    return None if hasattr(pk, "resolve_expression") else pk
 
 
 def get_direct_key(binding: Binding, watch: Watch) -> Any:

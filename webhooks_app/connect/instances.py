@@ -1,10 +1,10 @@
 """Get a new instance of a stored row.
 
 Every save reads its row. Building a queryset for that makes a plain save about a third more expensive, so the
-statement is compiled once where that gives the same result.
+statements for a single row are compiled once where that gives the same result.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Sequence
 from functools import cache
 from typing import Any
 
@@ -32,7 +32,9 @@ def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> 
         if _has_fixed_statement(model) and (
             statement := _compile_statement(model, using, locks_in_statement)
         ):
-            return _run_statement(statement, model, pk, using)
+            names = [field.attname for field in model._meta.concrete_fields]
+            found = _run_statement(statement, model, pk, using)
+            return model.from_db(using, names, found[0]) if found else None
         if lock:
             lock_row(model, pk, using)
         # A project's base manager can hide rows.
@@ -54,12 +56,28 @@ def read_fields(
     model: type[Model], pks: Collection[Any], fields: Collection[Any], using: str, *, lock: bool
 ) -> list[dict[Any, Any]]:
     """Return the stored value of each field, for each row that exists. Rows are locked in a fixed order."""
-    rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk__in=pks).order_by(model._meta.pk.attname)
     if lock:
         begin_with_next_query(using)
-        rows = rows.select_for_update(no_key=connections[using].features.has_select_for_no_key_update)
-    found = rows.values_list("pk", *(field.attname for field in fields))
+    names = ("pk", *(field.attname for field in fields))
+    found: Iterable[Sequence[Any]]
+    is_single = len(pks) == 1 and _has_plain_key(model)
+    if is_single and (statement := _compile_statement(model, using, lock, names)):
+        found = _run_statement(statement, model, next(iter(pks)), using)
+    else:
+        rows = _select_rows(model, using, lock=lock).filter(pk__in=pks).order_by(model._meta.pk.attname)
+        found = rows.values_list(*names)
     return [dict(zip(fields, values, strict=True)) for _, *values in found]
+
+
+def _select_rows(model: type[Model], using: str, *, lock: bool) -> QuerySet[Model]:
+    rows: QuerySet[Model] = QuerySet(model, using=using)
+    if lock:
+        return rows.select_for_update(no_key=connections[using].features.has_select_for_no_key_update)
+    return rows
+
+
+def _has_plain_key(model: type[Model]) -> bool:
+    return type(model._meta.pk).__module__ == Field.__module__
 
 
 def _has_fixed_statement(model: type[Model]) -> bool:
@@ -67,27 +85,24 @@ def _has_fixed_statement(model: type[Model]) -> bool:
 
     django-zeal lets an instance follow its relations only if it comes from a queryset with a limit of one.
     """
-    has_plain_key = type(model._meta.pk).__module__ == Field.__module__
-    return has_plain_key and type(model._base_manager) is Manager and not apps.is_installed("zeal")
+    return _has_plain_key(model) and type(model._base_manager) is Manager and not apps.is_installed("zeal")
 
 
 @cache
-def _compile_statement(model: Any, using: str, is_locking: bool) -> Statement | None:
-    """Return None if the query has other parameters than the primary key."""
-    rows: QuerySet[Model] = QuerySet(model).filter(pk=RawSQL("%s", [None])).order_by()
-    statement = compile_queryset(rows.select_for_update(no_key=True) if is_locking else rows, using)
+def _compile_statement(model: Any, using: str, lock: bool, names: tuple[str, ...] = ()) -> Statement | None:
+    """Select the named columns, or all. Return None if the query has parameters besides the key."""
+    rows = _select_rows(model, using, lock=lock).filter(pk=RawSQL("%s", [None])).order_by()
+    statement = compile_queryset(rows.values_list(*names) if names else rows, using)
     return statement if len(statement.parameters) == 1 else None
 
 
-def _run_statement(statement: Statement, model: type[Model], pk: Any, using: str) -> Model | None:
+def _run_statement(statement: Statement, model: type[Model], pk: Any, using: str) -> list[list[Any]]:
     connection: Any = connections[using]
     with connection.cursor() as cursor:
         cursor.execute(statement.sql, [model._meta.pk.get_db_prep_value(pk, connection)])
-        row = cursor.fetchone()
-    if row is None:
-        return None
-    values = list(row)
-    for index, column in enumerate(statement.columns):
-        for convert in (*connection.ops.get_db_converters(column), *column.get_db_converters(connection)):
-            values[index] = convert(values[index], column, connection)
-    return model.from_db(using, [field.attname for field in model._meta.concrete_fields], values)
+        rows = [list(row) for row in cursor.fetchall()]
+    for values in rows:
+        for index, column in enumerate(statement.columns):
+            for convert in (*connection.ops.get_db_converters(column), *column.get_db_converters(connection)):
+                values[index] = convert(values[index], column, connection)
+    return rows

@@ -64,6 +64,11 @@ class Item(Base):
     box = models.ForeignKey(Box, models.CASCADE)
 
 
+class Seal(Base):
+    code = models.CharField(primary_key=True, max_length=10, db_default="generated")
+    box = models.ForeignKey(Box, models.CASCADE)
+
+
 class Option(Base):
     line = models.ForeignKey(Line, models.CASCADE)
 

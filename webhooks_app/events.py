@@ -40,8 +40,8 @@ Owner = tuple[str, str | int | UUID] | Model
 _MAX_DATETIME = datetime.max.replace(tzinfo=UTC)
 # Functions that write the waiting events of a database. `connect` adds one, and cannot be imported here.
 before_emit: set[Callable[[str], None]] = set()
-# The database of a connected save in progress. Its signal receivers can emit without a transaction.
-saving_database: ContextVar[str | None] = ContextVar("webhooks_saving_database", default=None)
+# The databases of the connected saves in progress. Their signal receivers can emit without a transaction.
+saving_databases: ContextVar[tuple[str, ...]] = ContextVar("webhooks_saving_databases", default=())
 
 
 def emit(
@@ -293,7 +293,7 @@ def get_outbox_alias(using: str | None) -> str:
 
 def requires_transaction(alias: str) -> bool:
     """Return whether an event may only be emitted inside a transaction of the caller."""
-    return current().REQUIRE_ATOMIC and saving_database.get() != alias
+    return current().REQUIRE_ATOMIC and alias not in saving_databases.get()
 
 
 @contextmanager

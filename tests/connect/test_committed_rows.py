@@ -2,6 +2,7 @@
 
 import threading
 from contextvars import ContextVar
+from functools import partial, singledispatch, wraps
 
 import pytest
 from django.contrib.auth.models import Group
@@ -115,15 +116,54 @@ def test_serializer_has_the_context_of_the_save(tables):
     assert describe_context(None) == default
 
 
+def decorate(function):
+    @wraps(function)
+    def call(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return call
+
+
+class VariableReader:
+    def __init__(self, state):
+        self.state = state
+
+    def __call__(self, tenant):
+        del tenant
+        return self.state.tenant
+
+
+def getattr_or_none(name, row):
+    return getattr(row, name, None)
+
+
+def read_variable(state, _):
+    return state.tenant
+
+
+def read_variable_after_row(_, *, state):
+    return state.tenant
+
+
 @pytest.mark.parametrize("options", [{}, {"only_if_changed": True}])
-def test_tenant_from_a_thread_local_variable_is_that_of_the_write(tables, options):
+@pytest.mark.parametrize(
+    "build_function",
+    [
+        lambda state: lambda _: state.tenant,
+        lambda state: decorate(lambda _: state.tenant),
+        lambda state: partial(read_variable, state),
+        lambda state: partial(decorate(read_variable_after_row), state=state),
+        VariableReader,
+    ],
+)
+def test_tenant_from_a_thread_local_variable_is_that_of_the_write(tables, build_function, options):
     state = threading.local()
     orders = {tenant: Order.objects.create() for tenant in "ab"}
     connect(
         names("lines"),
         related=["lines"],
-        tenant=lambda _: state.tenant,
-        identity=lambda order: order,
+        tenant=build_function(state),
+        identity=decorate(partial(getattr_or_none, "pk")),
         channels=lambda order: [order],
         **options,
     )
@@ -137,6 +177,43 @@ def test_tenant_from_a_thread_local_variable_is_that_of_the_write(tables, option
     assert events() == [("updated", "a"), ("created", ""), ("updated", "b"), ("created", "")]
     assert [entry.tenant_id for entry in entries] == ["a", "a", "b", "b"]
     assert entries[0].identity_id == str(orders["a"].pk)
+
+
+def test_decorator_that_reads_the_row_gets_it(tables):
+    get_tenant = singledispatch(lambda _: None)
+    get_tenant.register(Order, lambda order: order.name)
+    connect(bool, tenant=get_tenant)
+    Order.objects.create(name="acme")
+    assert OutboxEntry.objects.get().tenant_id == "acme"
+
+
+@pytest.mark.parametrize("options", [{"only_if_changed": True}, {"condition": lambda order: order.total}])
+def test_save_without_an_event_keeps_its_context_when_a_receiver_emits(tables, listen, options):
+    def save_as(tenant, order, **values):
+        token = editor.set(tenant)
+        save(order, **values)
+        editor.reset(token)
+
+    first, second = Order.objects.create(), Order.objects.create()
+    connect(lambda order: [order.total, editor.get()], tenant=lambda order: order and editor.get(), **options)
+    listen(post_save, Order, lambda instance, **_: instance.total and emit("paid", {}), last=True)
+    with transaction.atomic():
+        save_as("a", first)
+        save_as("b", second, total=1)
+    assert events() == [("created" if "condition" in options else "updated", [1, "b"]), ("paid", {})]
+
+
+@pytest.mark.parametrize("line_count", [0, 1, 3])
+def test_save_without_an_event_keeps_its_attributes_when_a_receiver_emits(tables, listen, line_count):
+    connect(names("lines"), related=["lines"], condition=lambda order: not hasattr(order, "is_import"))
+    listen(post_save, Line if line_count else Order, lambda **_: emit("saved", {}), last=True)
+    order = Order()
+    order.is_import = True
+    with transaction.atomic():
+        order.save()
+        for _ in range(line_count):
+            order.lines.create()
+    assert events() == [("saved", {})] * (line_count or 1)
 
 
 def test_serializer_does_not_connect_to_its_cache_for_each_save(tables):

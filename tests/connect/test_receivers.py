@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 from django.contrib.auth.models import Group
-from django.db import IntegrityError, connection, transaction
+from django.db import DatabaseError, IntegrityError, OperationalError, connection, transaction
 from django.db.models import F
 from django.db.models.signals import post_save, pre_save
 
@@ -224,12 +224,89 @@ def test_correction_is_not_a_duplicate_of_the_save(tables, listen):
     assert events() == [("created", 0), ("updated", 5)]
 
 
+def test_attribute_that_an_earlier_receiver_sets(tables, listen):
+    """A connection is a receiver too, and sees what the earlier ones have left on the instance."""
+    listen(post_save, Order, lambda instance, **_: setattr(instance, "note", "early"))
+    connect(lambda order: getattr(order, "note", None))
+    listen(post_save, Order, lambda instance, **_: setattr(instance, "note", "late"), last=True)
+    Order.objects.create()
+    transaction.atomic(Order.objects.create)()
+    assert events() == [("created", None), ("updated", "early"), ("created", "early")]
+
+
+@pytest.mark.parametrize("actions", [["created"], ["created", "updated"], ["created", "deleted"]])
+@pytest.mark.parametrize("tenant", ["acme", ""])
+@pytest.mark.parametrize("is_nested_save", [False, True])
+def test_tenant_that_a_receiver_assigns_gets_the_row(tables, listen, is_nested_save, tenant, actions):
+    def assign(instance, created, **_):
+        if created:
+            save(instance, name=tenant) if is_nested_save else Order.objects.update(name=tenant)
+
+    connect(bool, events={action: action for action in actions}, tenant=lambda order: order.name or None)
+    listen(post_save, Order, assign)
+    Order.objects.create()
+    created = OutboxEntry.objects.filter(type="created").order_by("pk")
+    assert [entry.tenant_id for entry in created] == ([None, tenant] if tenant else [None])
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "second"])
+def test_receiver_of_a_nested_save_in_another_database_can_emit(tables, listen, configure):
+    configure(OUTBOX_DATABASES=["default", "second"])
+    connect(bool)
+    connect(bool, Group)
+    listen(post_save, Order, lambda **_: Group.objects.using("second").create())
+    listen(post_save, Group, lambda **_: emit("done", {}))
+    Order.objects.create()
+    assert events() == [("created", True), ("done", {})]
+
+
 def test_row_that_a_receiver_breaks_is_logged(tables, listen, caplog):
     connect(lambda order: 1 // order.total)
     listen(post_save, Order, lambda **_: Order.objects.update(total=0))
     Order.objects.create(total=1)
     assert events() == [("created", 1)]
     assert "No event includes the changes by signal receivers" in caplog.text
+
+
+@pytest.mark.parametrize("write", ["create", "line", "named field"])
+def test_database_error_after_the_receivers_does_not_fail_a_committed_save(order, listen, caplog, write):
+    def fail_after_receivers(execute, *arguments):
+        if received:
+            raise OperationalError("the connection is lost")
+        return execute(*arguments)
+
+    received = []
+    sender, run = SAVES[write]
+    connect_orders()
+    listen(post_save, sender, lambda **_: received.append(True))
+    with connection.execute_wrapper(fail_after_receivers):
+        run(order)
+    assert len(events()) == 1
+    assert "No event includes the changes by signal receivers" in caplog.text
+
+
+@pytest.mark.pg
+def test_database_error_after_the_receivers_is_raised_if_the_save_has_yet_to_commit(tables, listen):
+    connect(lambda _: Order.objects.filter(total=1 / F("total")).count())
+    listen(post_save, Order, lambda **_: Order.objects.update(total=0))
+    transaction.set_autocommit(False)
+    try:
+        with pytest.raises(DatabaseError):
+            Order.objects.create(total=1)
+    finally:
+        transaction.rollback()
+        transaction.set_autocommit(True)
+
+
+def test_row_that_a_receiver_attaches_a_line_to_does_not_fail_the_save(order, listen, caplog):
+    other = Order.objects.create()
+    connect(lambda row: 1 // (other.pk - row.pk), related=["lines"])
+    listen(post_save, Line, lambda **_: Line.objects.update(order=other))
+    order.lines.create()
+    assert other.lines.count() == 1
+    assert (
+        f"No event includes the changes by signal receivers of {Order._meta.label} {other.pk}" in caplog.text
+    )
 
 
 @pytest.mark.pg

@@ -12,7 +12,7 @@ from django.core.management import CommandError, call_command
 from django.db import DatabaseError, OperationalError, connections
 from django.db.models.signals import post_save
 from django.db.transaction import TransactionManagementError
-from django.utils import timezone
+from django.utils import timezone, translation
 from hypothesis import given, settings
 
 from tests.support.connect.models import Gift, Order, Tag
@@ -22,6 +22,7 @@ from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import connect_model, emit, emit_many
 from webhooks_app.connect.internals.signals import run_first
+from webhooks_app.events import write_waiting_events
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import OutboxEntry
 from webhooks_app.testing import captured_events
@@ -237,6 +238,22 @@ def test_transaction_emits_one_event(configure, has_outbox, options):
     (entry,) = OutboxEntry.objects.using(SHOP if has_outbox else "default").all()
     assert (entry.type, json.loads(bytes(entry.body))["data"]) == ("order.created", ["placed", 1])
     order.delete()
+
+
+def test_row_that_is_serialized_after_the_commit_has_the_context_of_its_save(configure):
+    configure(OUTBOX_DATABASES=["default"], EMIT_DATABASE="default")
+    connect_model(
+        Order,
+        events={"created": "order.created"},
+        serializer=lambda order: [translation.get_language(), order.lines.count()],
+        related=["lines"],
+    )
+    with atomic():
+        with translation.override("de"):
+            order = orders.create()
+        write_waiting_events(SHOP)
+        order.lines.create()
+    assert json.loads(bytes(OutboxEntry.objects.using("default").get().body))["data"] == ["de", 1]
 
 
 def test_connected_model_emits_in_its_transaction(receiver):

@@ -7,8 +7,9 @@ rollback to a savepoint also restores the queue.
 from collections.abc import Hashable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import takewhile
-from typing import Any, NamedTuple
+from itertools import dropwhile, takewhile
+from operator import not_
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from django.db import connections, transaction
@@ -16,8 +17,9 @@ from django.db.models import Model
 
 from ..db.schemas import activate_tenant, get_active_tenant, get_schema
 from . import moves, observers
-from .attributes import NO_ATTRIBUTES
+from .attributes import NO_ATTRIBUTES, Attributes
 from .bindings import CREATED, DELETED, UPDATED, Binding, rank_bindings
+from .contexts import Variables
 from .entries import has_open_event
 from .hidden_rows import SessionWatch
 from .history import TransactionHistory, is_abandoned
@@ -26,6 +28,8 @@ from .recipients import keep_recipients, list_ambient_arguments
 from .recording import Change, prepare_change, record_change
 from .relations import get_concrete_model
 from .snapshots import read_stored_rows, suppress_serializer_errors
+
+RECEIVER_CHANGES: Final = "changes by signal receivers"
 
 
 class _Row(NamedTuple):
@@ -148,13 +152,26 @@ def flush(using: str, *, keeps_amendments: bool = False, rechecks: bool = False)
 
 def _queue_rechecks(tenants: dict[_Row, Any], using: str, position: int) -> None:
     for row in tenants:
-        if not _list_queued(row, using):
-            _put_back(row, [replace(build_recheck(row.binding, row.pk), position=position)], using)
+        if not _list_queued(row, using) and (recorded := _list_last_recorded(row, using)):
+            last = _find_contexts(recorded).get(row.binding, recorded[-1])
+            recheck = build_recheck(row.binding, row.pk, last.capture_attributes(), last.variables)
+            _put_back(row, [replace(recheck, position=position)], using)
 
 
-def build_recheck(binding: Binding, pk: Any) -> Change:
-    """Return the change that signal receivers may have made after the row's event was written."""
-    return Change(binding, pk, is_indirect=True, is_recheck=True, tolerated_as="changes by signal receivers")
+def build_recheck(binding: Binding, pk: Any, attributes: Attributes, variables: Variables) -> Change:
+    """Return the change that signal receivers may have made after the row's event was written.
+
+    It needs the attributes and variables of the write, because the row's tenant can depend on them.
+    """
+    return Change(
+        binding,
+        pk,
+        is_indirect=True,
+        is_recheck=True,
+        tolerated_as=RECEIVER_CHANGES,
+        attributes=attributes,
+        variables=variables,
+    )
 
 
 def _record_rows(tenants: dict[_Row, Any], using: str, *, keeps_amendments: bool) -> bool:
@@ -210,6 +227,12 @@ def _list_queued(row: _Row, using: str) -> list[Change]:
     return changes[::-1]
 
 
+def _list_last_recorded(row: _Row, using: str) -> list[Change]:
+    """Return the binding's changes among those that `_take()` has last returned."""
+    taken = takewhile(bool, dropwhile(not_, _queues.newest_first(using, _build_key(row))))
+    return [change for change in taken if change and change.binding is row.binding][::-1]
+
+
 def _take(row: _Row, using: str) -> list[Change]:
     changes = _list_queued(row, using)
     if changes:
@@ -235,6 +258,11 @@ def _merge_saves(changes: list[Change]) -> dict[Binding, Change]:
     return saves
 
 
+def _find_contexts(changes: list[Change]) -> dict[Binding, Change]:
+    """Return each binding's last save, or the recheck that has kept the attributes of an earlier one."""
+    return {change.binding: change for change in changes if change.is_recheck} | _merge_saves(changes)
+
+
 def _merge_indirect(changes: list[Change]) -> list[Change]:
     """Return one indirect change for each binding, because they all need the same single update."""
     indirect: dict[Binding, Change] = {}
@@ -254,10 +282,11 @@ def _record_all(changes: list[Change], using: str, *, is_locked: bool = False) -
         changes.remove(deletion)
     saves = _merge_saves(changes)
     is_written = {binding: record_change(save, using) for binding, save in saves.items()}
+    contexts = _find_contexts(changes)
     for change in _merge_indirect(changes):
         if is_written.get(change.binding):
             continue
-        if (save := saves.get(change.binding)) and save.attributes is not NO_ATTRIBUTES:
+        if (save := contexts.get(change.binding)) and save.attributes is not NO_ATTRIBUTES:
             # The row's tenant or condition can depend on what the save had.
             change = replace(change, instance=None, attributes=save.attributes, variables=save.variables)
         record_change(change, using, is_locked=is_locked)

@@ -4,11 +4,15 @@ They can do that without a signal, for example with `update()` or by clearing a 
 serialized again. Only a row whose data differs is locked.
 """
 
-from collections.abc import Hashable
-from contextlib import suppress
+import logging
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, Self
+from typing import Any, Final, Self
+
+from django.db import DatabaseError, connections
+from django.db.models import Model
 
 from ..core.events.changed_fields import PREVIOUS, has_changed, has_lasting_change
 from ..core.json.numbers import loads_exact
@@ -18,22 +22,34 @@ from ..models import OutboxEntry
 from ..pipeline.emitting.sequences import base_model
 from . import observers
 from .affected import record_changes
-from .bindings import DELETED, UPDATED, registry
-from .changes import build_recheck
+from .attributes import capture_attributes
+from .bindings import DELETED, UPDATED, Binding, registry
+from .changes import RECEIVER_CHANGES, build_recheck
 from .contexts import run_with_variables
 from .entries import Entry
 from .instances import load_row
 from .outbox import writes_after_commit
-from .recording import Change, log_lost_change, write_transition
+from .recording import Change, write_transition
 from .related_saves import RelatedWrite
-from .snapshots import EXCLUDED, Snapshot, get_audience, has_moved, take_snapshot, to_json
+from .snapshots import (
+    EXCLUDED,
+    Snapshot,
+    get_audience,
+    has_moved,
+    suppress_serializer_errors,
+    take_snapshot,
+    to_json,
+)
 from .transactions import ensure_transaction
+
+logger = logging.getLogger("webhooks_app.pipeline")
 
 _FIND_LAST_POSITION: Final = "SELECT MAX(id) FROM webhooks_app_outboxentry"
 _LIST_LATER_EVENTS: Final = """
     SELECT row_key, event_id
     FROM webhooks_app_outboxentry
     WHERE id > %s
+        AND row_key IS NOT NULL
     ORDER BY id
 """
 
@@ -44,7 +60,7 @@ class FollowUp:
 
     Attributes:
         reports: The last state that this connection has reported for each row, also in the receivers.
-        keys: The rows that the save itself has affected.
+        entries: What the save itself has reported, for the rows whose events can be corrected.
         position: The last outbox entry while those rows were locked. Another connection's events for them
             follow it. It is None if there is nothing to look up.
     """
@@ -52,37 +68,47 @@ class FollowUp:
     reports: observers.Reports
     related: list[RelatedWrite]
     using: str
-    keys: list[Hashable]
+    entries: dict[Hashable, Entry]
     position: int | None = None
 
     @classmethod
     def start(cls, reports: observers.Reports, related: list[RelatedWrite], using: str) -> Self:
         """Call this when the save's events have been written, before the commit."""
         observers.publish(using)
-        keys = [key for key, (entry, _) in reports.items() if entry.binding.reacts_to(UPDATED)]
-        follow_up = cls(reports, related, using, keys)
-        if keys and not writes_after_commit(using):
+        entries = {key: entry for key, (entry, _) in reports.items() if _can_be_corrected(entry)}
+        follow_up = cls(reports, related, using, entries)
+        if entries and not writes_after_commit(using):
             with open_cursor(using) as tx:
                 tx.execute(_FIND_LAST_POSITION)
                 follow_up.position = tx.fetchone()[0] or 0
         return follow_up
 
-    def finish(self) -> None:
-        """Compare the rows, and report those that the receivers have attached the saved row to."""
-        found = [change for write in self.related for change in write.find_changes(is_exact=False)]
-        by_key = {self._find_key(change): change for change in found}
-        keys = [key for key in dict.fromkeys([*self.keys, *by_key]) if key in self.reports]
+    def update_attributes(self, binding: Binding, instance: Model) -> None:
+        """Compare the saved row with the attributes that the receivers so far have left on its instance."""
+        if entry := self.entries.get(binding.identify_row(binding.get_pk(instance), self.using)):
+            entry.attributes = capture_attributes(instance)
+
+    def finish(self, instance: Model) -> None:
+        """Compare the rows, and report those that the receivers have attached the saved instance to."""
+        with _log_errors(type(instance), instance.pk, self.using):
+            found = [change for write in self.related for change in write.find_changes(is_exact=False)]
+            by_key = {self._find_key(change): change for change in found}
+            keys = [key for key in dict.fromkeys([*self.entries, *by_key]) if key in self.reports]
+            self._compare_rows(keys)
+            if others := [change for key, change in by_key.items() if key not in self.reports]:
+                tolerated = [replace(change, tolerated_as=RECEIVER_CHANGES) for change in others]
+                with ensure_transaction(self.using):
+                    record_changes(tolerated, self.using)
+
+    def _compare_rows(self, keys: list[Hashable]) -> None:
         last_events = self._list_last_events() if keys else {}
         for key in keys:
             entry, active_tenant = self.reports[key]
-            try:
-                with activate_tenant(active_tenant, self.using):
-                    run_with_variables(entry.variables, partial(self._compare, entry, last_events))
-            except Exception as error:  # The save has succeeded.
-                log_lost_change(build_recheck(entry.binding, entry.pk), error)
-        if others := [change for key, change in by_key.items() if key not in self.reports]:
-            with ensure_transaction(self.using):
-                record_changes(others, self.using)
+            with (
+                _log_errors(entry.binding.model, entry.pk, self.using),
+                activate_tenant(active_tenant, self.using),
+            ):
+                run_with_variables(entry.variables, partial(self._compare, entry, last_events))
 
     def _find_key(self, change: Change) -> Hashable:
         """Return the key of a row's report. A proxy or a child model can have emitted in its place."""
@@ -103,12 +129,13 @@ class FollowUp:
 
     def _compare(self, entry: Entry, last_events: dict[str, str]) -> None:
         binding = entry.binding
-        if entry.is_deleted or not binding.reacts_to(UPDATED):
+        if not _can_be_corrected(entry):
             return
         row_key = binding.get_row_key(entry.pk, self.using)
         first = None
         if last_events.get(row_key) in (None, entry.event_id):
-            with suppress(Exception):  # The serializer can need a transaction.
+            # The serializer can need a transaction. If the project has one, a database error has broken it.
+            with suppress(Exception) if connections[self.using].autocommit else suppress_serializer_errors():
                 first = self._take_snapshot(entry)
                 if first is None or not _differs(entry.snapshot, first):
                     return
@@ -117,10 +144,13 @@ class FollowUp:
             current = self._take_snapshot(entry)
             if row is None or current is None:
                 return
+            change = build_recheck(binding, entry.pk, entry.attributes, entry.variables)
+            if not binding.reacts_to(UPDATED):
+                if current.tenant:
+                    write_transition(change, row, EXCLUDED, self.using)
+                return
             known = self._read_last_event(entry, row_key, current) or entry.snapshot
             if _differs(known, current) and _differs(known, current, first or self._take_snapshot(entry)):
-                change = build_recheck(binding, entry.pk)
-                change = replace(change, attributes=entry.attributes, variables=entry.variables)
                 write_transition(change, row, known, self.using)
 
     def _take_snapshot(self, entry: Entry) -> Snapshot | None:
@@ -153,6 +183,24 @@ class FollowUp:
         names = ("tenant_id", "identity_id", "environment", "channels")
         draft = replace(template, data=data, **{name: getattr(event, name) for name in names})
         return Snapshot(True, draft, draft.tenant_id or "", data, passwords=current.passwords)
+
+
+def _can_be_corrected(entry: Entry) -> bool:
+    """A binding that emits nothing for updates still sends `created` to a row's first tenant."""
+    lacks_tenant = entry.binding.has_tenant and entry.snapshot.tenant == ""
+    return not entry.is_deleted and (entry.binding.reacts_to(UPDATED) or lacks_tenant)
+
+
+@contextmanager
+def _log_errors(model: type[Model], pk: Any, using: str) -> Iterator[None]:
+    """Keep an error from making a committed save appear to have failed."""
+    is_committed = connections[using].autocommit
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, DatabaseError) and not is_committed:
+            raise  # With `AUTOCOMMIT` off, the project's commit would silently roll the save back.
+        logger.exception("No event includes the %s of %s %s.", RECEIVER_CHANGES, model._meta.label, pk)
 
 
 def _differs(known: Snapshot, current: Snapshot, again: Snapshot | None = None) -> bool:

@@ -15,6 +15,7 @@ from ..db.routers import SUPPORTED_VENDORS
 from ..events import record_drafts
 from ..pipeline.emitting.emit import Draft, replace_data, serialize
 from ..runtime.ids import new_id
+from .contexts import run_with_variables
 from .entries import Entry
 from .snapshots import Snapshot, with_previous_values
 
@@ -56,7 +57,7 @@ def _write_after_commit(entry: Entry, draft: Draft, using: str) -> None:
     alias = current().DATABASE
     try:
         if entry.is_stale:
-            draft = entry.take_new_snapshot(using).draft or draft
+            draft = run_with_variables(entry.variables, lambda: entry.take_new_snapshot(using)).draft or draft
         with transaction.atomic(using=alias):
             record_drafts([draft], alias)
     except Exception:  # Raising would skip the remaining callbacks, and the change is already committed.

@@ -8,11 +8,12 @@ the committed row.
 import dis
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from functools import cache
-from inspect import isfunction, ismethod, signature
-from typing import Any, Final
+from functools import cache, partial
+from inspect import isclass, isfunction, ismethod, isroutine, signature, unwrap
+from typing import Any, Final, NoReturn
 
 from django.db.models import Model
+from django.utils.functional import SimpleLazyObject
 
 from .bindings import Binding
 from .contexts import Variables
@@ -29,17 +30,31 @@ def list_ambient_arguments(binding: Binding) -> list[str]:
 
 
 def _ignores_row(function: Callable[[Any], Any]) -> bool:
-    if not (isfunction(function) or ismethod(function)):
+    body = unwrap(function)
+    while isinstance(body, partial):
+        body = unwrap(body.func)
+    if not (isroutine(body) or isclass(body)):
+        body = unwrap(type(body).__call__)
+    if not (isfunction(body) or ismethod(body)):
         return False
-    parameter = next(iter(signature(function, follow_wrapped=False).parameters), None)
+    parameter = next(iter(signature(function).parameters), None)
+    operands = [
+        instruction.argval
+        for instruction in dis.get_instructions(body)
+        if instruction.opcode not in (*dis.hasname, *dis.hasconst) and instruction.opname != "DELETE_FAST"
+    ]
     # One instruction can name two variables.
-    operands = [instruction.argval for instruction in dis.get_instructions(function)]
     return all(parameter not in (operand if type(operand) is tuple else [operand]) for operand in operands)
 
 
 def keep_recipients(binding: Binding) -> Variables:
     """Return the context variable with which `read_argument()` gives the current recipients."""
-    return {_kept: (binding, {name: binding.getters[name](None) for name in list_ambient_arguments(binding)})}
+    row = SimpleLazyObject(_reject_use)
+    return {_kept: (binding, {name: binding.getters[name](row) for name in list_ambient_arguments(binding)})}
+
+
+def _reject_use() -> NoReturn:
+    raise RuntimeError("A decorator reads the row, so its function has to wait for the committed row.")
 
 
 def read_argument(binding: Binding, name: str, row: Model) -> Any:

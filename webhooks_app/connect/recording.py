@@ -91,19 +91,15 @@ class _Failure:
 
     def report(self) -> None:
         if not self.is_resolved:
-            log_lost_change(self.change, self.error)
+            change = self.change
+            logger.error(
+                "No event includes the %s of %s %s, because it could not be serialized.",
+                *(change.tolerated_as, change.binding.model._meta.label, change.pk),
+                exc_info=self.error,
+            )
 
 
 _failures: TransactionHistory[_Failure] = TransactionHistory()
-
-
-def log_lost_change(change: Change, error: Exception) -> None:
-    """Report a tolerated change that is committed without an event."""
-    logger.error(
-        "No event includes the %s of %s %s, because it could not be serialized.",
-        *(change.tolerated_as, change.binding.model._meta.label, change.pk),
-        exc_info=error,
-    )
 
 
 def prepare_change(

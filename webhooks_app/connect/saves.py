@@ -21,6 +21,7 @@ from .recording import Change
 from .relations import can_outlive_related_rows, get_concrete_model
 from .snapshots import read_stored_rows, suppress_serializer_errors
 from .transactions import ensure_transaction
+from .writes import update_attributes
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -120,7 +121,7 @@ def _find_save(instance: Model) -> _Save | None:
 
 
 def on_post_save(instance: Model, using: str | None = None, **details: Any) -> None:
-    """Keep the attributes that the instance has now, unless its save is already committed."""
+    """Keep the attributes that the instance has now."""
     save = _find_save(instance)
     if save is None or not save.actions:
         if not details.get("raw"):
@@ -129,6 +130,7 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
     if not save.awaits_signal:
         return  # A receiver has forwarded the signal, for example from a proxy to its concrete model.
     save.awaits_signal = False
+    update_attributes(instance)
     if is_in_transaction(save.using) and not is_abandoned(save.using):
         for change in save.queued:
             _capture(change, instance, save.using)

@@ -60,8 +60,10 @@ class Write:
 
     def can_wait_for_pre_save(self) -> bool:
         """Return whether the save can begin in `on_pre_save()`, after the project's receivers."""
+        if is_in_transaction(self.using):
+            return False
         bindings = [*self.bindings, *(binding for write in self.related for binding, _ in write.watches)]
-        if is_in_transaction(self.using) or any(binding.compares_states for binding in bindings):
+        if any(binding.compares_states for binding in bindings):
             return False
         sender = type(self.instance)
         is_sent = on_pre_save in list_receivers(pre_save, sender) and not sender._meta.auto_created
@@ -117,11 +119,11 @@ class Write:
 
     def finish(self) -> None:
         """Report what the receivers have changed, or the whole write if there was no signal."""
-        if is_broken(connections[self.using]):
+        if (self.is_stored and not self.has_receivers) or is_broken(connections[self.using]):
             return
         if self.follow_up:
-            self.follow_up.finish()
-        elif is_in_transaction(self.using) and (self.has_receivers or not self.is_stored):
+            self.follow_up.finish(self.instance)
+        elif is_in_transaction(self.using):
             for write in self.related:
                 write.report(is_exact=not self.is_stored)
 
@@ -148,7 +150,8 @@ def track_write(write: Write | None) -> Iterator[None]:
 def _run(write: Write) -> Iterator[None]:
     hooks.precede_others(post_save, type(write.instance), before_post_save)
     with write.after_commit, write.transaction:
-        write.after_commit.callback(events.saving_database.reset, events.saving_database.set(write.using))
+        token = events.saving_databases.set((*events.saving_databases.get(), write.using))
+        write.after_commit.callback(events.saving_databases.reset, token)
         if write.can_wait_for_pre_save():
             run_last(pre_save, type(write.instance), on_pre_save)
         else:
@@ -185,6 +188,14 @@ def before_post_save(instance: Model, *, raw: bool = False, **_: Any) -> None:
     """The first `post_save` receiver."""
     if not raw and (write := _find_write(instance)) and write.has_begun:
         write.mark_stored()
+
+
+def update_attributes(instance: Model) -> None:
+    """Keep the attributes that an instance has now, if its save has been committed before its receivers."""
+    write = _current.get()
+    if write is not None and write.instance is instance and write.follow_up:
+        for binding in write.bindings:
+            write.follow_up.update_attributes(binding, instance)
 
 
 def before_emit(using: str) -> None:

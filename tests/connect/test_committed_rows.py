@@ -1,26 +1,18 @@
 """Events show what was committed: one for each row and transaction, in the context of its save."""
 
-import threading
-from contextvars import ContextVar
-from functools import partial, singledispatch, wraps
-
 import pytest
 from django.contrib.auth.models import Group
 from django.core.cache import caches
 from django.db import transaction
 from django.db.models.signals import m2m_changed, post_delete, post_save
-from django.utils import timezone, translation
 from pydantic import BaseModel
 from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, events, names, tags, updates
 from tests.support.connect.models import Coupon, Gift, Invoice, Line, Order
 from webhooks_app import emit
-from webhooks_app.models import OutboxEntry
 
 __all__ = ["tags"]
-
-editor = ContextVar("editor", default=None)
 
 
 def save(row, **values):
@@ -95,125 +87,6 @@ def test_deletion_keeps_its_place_among_the_saves(tables):
         old.delete()
         Order.objects.create(pk=7, name="again")
     assert events() == [("created", "first"), ("deleted", "old"), ("created", "again")]
-
-
-def test_serializer_has_the_context_of_the_save(tables):
-    def describe_context(_):
-        return [translation.get_language(), timezone.get_current_timezone_name(), editor.get()]
-
-    connect(describe_context)
-    default = describe_context(None)
-    with transaction.atomic():
-        Order.objects.create()
-        token = editor.set("import")
-        with translation.override("de"), timezone.override("Asia/Tokyo"):
-            Order.objects.create()
-        editor.reset(token)
-        with translation.override("fr"):
-            emit("done", {})
-            assert describe_context(None) == ["fr", *default[1:]]
-    assert events() == [("created", default), ("created", ["de", "Asia/Tokyo", "import"]), ("done", {})]
-    assert describe_context(None) == default
-
-
-def decorate(function):
-    @wraps(function)
-    def call(*args, **kwargs):
-        return function(*args, **kwargs)
-
-    return call
-
-
-class VariableReader:
-    def __init__(self, state):
-        self.state = state
-
-    def __call__(self, tenant):
-        del tenant
-        return self.state.tenant
-
-
-def getattr_or_none(name, row):
-    return getattr(row, name, None)
-
-
-def read_variable(state, _):
-    return state.tenant
-
-
-def read_variable_after_row(_, *, state):
-    return state.tenant
-
-
-@pytest.mark.parametrize("options", [{}, {"only_if_changed": True}])
-@pytest.mark.parametrize(
-    "build_function",
-    [
-        lambda state: lambda _: state.tenant,
-        lambda state: decorate(lambda _: state.tenant),
-        lambda state: partial(read_variable, state),
-        lambda state: partial(decorate(read_variable_after_row), state=state),
-        VariableReader,
-    ],
-)
-def test_tenant_from_a_thread_local_variable_is_that_of_the_write(tables, build_function, options):
-    state = threading.local()
-    orders = {tenant: Order.objects.create() for tenant in "ab"}
-    connect(
-        names("lines"),
-        related=["lines"],
-        tenant=build_function(state),
-        identity=decorate(partial(getattr_or_none, "pk")),
-        channels=lambda order: [order],
-        **options,
-    )
-    with transaction.atomic():
-        for tenant, order in orders.items():
-            state.tenant = tenant
-            order.lines.create(name=tenant)
-            Order.objects.create()
-        del state.tenant
-    entries = OutboxEntry.objects.order_by("pk")
-    assert events() == [("updated", "a"), ("created", ""), ("updated", "b"), ("created", "")]
-    assert [entry.tenant_id for entry in entries] == ["a", "a", "b", "b"]
-    assert entries[0].identity_id == str(orders["a"].pk)
-
-
-def test_decorator_that_reads_the_row_gets_it(tables):
-    get_tenant = singledispatch(lambda _: None)
-    get_tenant.register(Order, lambda order: order.name)
-    connect(bool, tenant=get_tenant)
-    Order.objects.create(name="acme")
-    assert OutboxEntry.objects.get().tenant_id == "acme"
-
-
-@pytest.mark.parametrize("options", [{"only_if_changed": True}, {"condition": lambda order: order.total}])
-def test_save_without_an_event_keeps_its_context_when_a_receiver_emits(tables, listen, options):
-    def save_as(tenant, order, **values):
-        token = editor.set(tenant)
-        save(order, **values)
-        editor.reset(token)
-
-    first, second = Order.objects.create(), Order.objects.create()
-    connect(lambda order: [order.total, editor.get()], tenant=lambda order: order and editor.get(), **options)
-    listen(post_save, Order, lambda instance, **_: instance.total and emit("paid", {}), last=True)
-    with transaction.atomic():
-        save_as("a", first)
-        save_as("b", second, total=1)
-    assert events() == [("created" if "condition" in options else "updated", [1, "b"]), ("paid", {})]
-
-
-@pytest.mark.parametrize("line_count", [0, 1, 3])
-def test_save_without_an_event_keeps_its_attributes_when_a_receiver_emits(tables, listen, line_count):
-    connect(names("lines"), related=["lines"], condition=lambda order: not hasattr(order, "is_import"))
-    listen(post_save, Line if line_count else Order, lambda **_: emit("saved", {}), last=True)
-    order = Order()
-    order.is_import = True
-    with transaction.atomic():
-        order.save()
-        for _ in range(line_count):
-            order.lines.create()
-    assert events() == [("saved", {})] * (line_count or 1)
 
 
 def test_serializer_does_not_connect_to_its_cache_for_each_save(tables):

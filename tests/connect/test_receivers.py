@@ -1,7 +1,7 @@
 """The project's signal receivers run when Django would run them. What they change gets an event."""
 
 import itertools
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from django.contrib.auth.models import Group
@@ -234,17 +234,30 @@ def test_attribute_that_an_earlier_receiver_sets(tables, listen):
     assert events() == [("created", None), ("updated", "early"), ("created", "early")]
 
 
+@pytest.mark.parametrize("touch", [Order.refresh_from_db, lambda order: Invoice(order=order)])
+def test_receiver_that_changes_only_the_loaded_objects(tables, listen, touch):
+    coupon = Coupon.objects.create()
+    coupon.shop = "acme"
+    connect(lambda order: [getattr(order.coupon, "shop", None), hasattr(order, "invoice")])
+    listen(post_save, Order, lambda instance, **_: touch(instance))
+    Order.objects.create(coupon=coupon)
+    assert events() == [("created", ["acme", False])]
+
+
 @pytest.mark.parametrize("actions", [["created"], ["created", "updated"], ["created", "deleted"]])
 @pytest.mark.parametrize("tenant", ["acme", ""])
 @pytest.mark.parametrize("is_nested_save", [False, True])
-def test_tenant_that_a_receiver_assigns_gets_the_row(tables, listen, is_nested_save, tenant, actions):
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_tenant_that_a_receiver_assigns_gets_the_row(tables, listen, block, is_nested_save, tenant, actions):
     def assign(instance, created, **_):
         if created:
+            emit("assigning", {})
             save(instance, name=tenant) if is_nested_save else Order.objects.update(name=tenant)
 
     connect(bool, events={action: action for action in actions}, tenant=lambda order: order.name or None)
     listen(post_save, Order, assign)
-    Order.objects.create()
+    with block():
+        Order.objects.create()
     created = OutboxEntry.objects.filter(type="created").order_by("pk")
     assert [entry.tenant_id for entry in created] == ([None, tenant] if tenant else [None])
 

@@ -132,6 +132,7 @@ def prepare_changes(found: Iterable[Change], using: str, *, may_move: bool = Fal
 
 def record_changes(found: Iterable[Change], using: str) -> None:
     for change in _sort_for_locking(found):
+        change.capture_attributes()
         changes.enqueue(change, using)
 
 

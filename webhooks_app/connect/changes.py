@@ -7,8 +7,7 @@ rollback to a savepoint also restores the queue.
 from collections.abc import Hashable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import dropwhile, takewhile
-from operator import not_
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -24,7 +23,7 @@ from .entries import has_open_event
 from .hidden_rows import SessionWatch
 from .history import TransactionHistory, is_abandoned
 from .instances import lock_row
-from .recipients import keep_recipients, list_ambient_arguments
+from .recipients import has_other_recipients, keep_recipients, list_ambient_arguments, read_without_row
 from .recording import Change, prepare_change, record_change
 from .relations import get_concrete_model
 from .snapshots import read_stored_rows, suppress_serializer_errors
@@ -96,9 +95,8 @@ def can_leave_tenant(binding: Binding, pk: Any, using: str) -> bool:
 def enqueue(change: Change, using: str) -> None:
     """Queue a change. The caller must be in a transaction."""
     row = _identify(change.binding, change.pk, using)
-    if change.draft is None and list_ambient_arguments(change.binding):
-        with suppress_serializer_errors(), read_stored_rows(using):  # The error is raised for the event.
-            change.variables = {**change.variables, **keep_recipients(change.binding)}
+    if change.draft is None:
+        _set_context(change, row, using)
     _queues.add(using, _build_key(row), change)
     deferral = _deferrals.get(connections[using])
     if deferral is None:  # The transaction is ending, and a serializer has made this change.
@@ -108,6 +106,27 @@ def enqueue(change: Change, using: str) -> None:
         deferral.session_watch.start()
     deferral.rows.append((row, get_active_tenant(using)))
     change.position = change.position or len(deferral.rows)  # It can be queued again after signal receivers.
+
+
+def _set_context(change: Change, row: _Row, using: str) -> None:
+    """Keep a change's recipients. Without an instance, it has the attributes of the row's previous change."""
+    binding = change.binding
+    if names := list_ambient_arguments(binding):
+        recipients: dict[str, Any] = {}
+        for name in names:
+            with suppress_serializer_errors(), read_stored_rows(using):  # The error is raised for the event.
+                recipients |= read_without_row(binding, name)
+        change.variables = {**change.variables, **keep_recipients(binding, recipients)}
+    previous = _find_last_change(row, using)
+    if previous is None or previous.action == DELETED:
+        return
+    if not change.is_indirect and has_other_recipients(previous.variables, change.variables):
+        flush_row(binding, change.pk, using)  # One event cannot stand for both writes.
+    if previous.has_attributes and not change.has_attributes:
+        change.instance = previous.instance
+        change.attributes = previous.attributes
+        if change.is_indirect:
+            change.variables = previous.variables
 
 
 def discard(binding: Binding, pk: Any, using: str) -> list[Change]:
@@ -152,10 +171,9 @@ def flush(using: str, *, keeps_amendments: bool = False, rechecks: bool = False)
 
 def _queue_rechecks(tenants: dict[_Row, Any], using: str, position: int) -> None:
     for row in tenants:
-        if not _list_queued(row, using) and (recorded := _list_last_recorded(row, using)):
-            last = _find_contexts(recorded).get(row.binding, recorded[-1])
-            recheck = build_recheck(row.binding, row.pk, last.capture_attributes(), last.variables)
-            _put_back(row, [replace(recheck, position=position)], using)
+        if not _list_queued(row, using) and (last := _find_last_change(row, using)):
+            recheck = build_recheck(row.binding, row.pk, last.attributes, last.variables)
+            _put_back(row, [replace(recheck, instance=last.instance, position=position)], using)
 
 
 def build_recheck(binding: Binding, pk: Any, attributes: Attributes, variables: Variables) -> Change:
@@ -227,10 +245,10 @@ def _list_queued(row: _Row, using: str) -> list[Change]:
     return changes[::-1]
 
 
-def _list_last_recorded(row: _Row, using: str) -> list[Change]:
-    """Return the binding's changes among those that `_take()` has last returned."""
-    taken = takewhile(bool, dropwhile(not_, _queues.newest_first(using, _build_key(row))))
-    return [change for change in taken if change and change.binding is row.binding][::-1]
+def _find_last_change(row: _Row, using: str) -> Change | None:
+    """Return the row's last change in this transaction, even if it has been recorded."""
+    changes = _queues.newest_first(using, _build_key(row))
+    return next((change for change in changes if change and change.binding is row.binding), None)
 
 
 def _take(row: _Row, using: str) -> list[Change]:
@@ -258,11 +276,6 @@ def _merge_saves(changes: list[Change]) -> dict[Binding, Change]:
     return saves
 
 
-def _find_contexts(changes: list[Change]) -> dict[Binding, Change]:
-    """Return each binding's last save, or the recheck that has kept the attributes of an earlier one."""
-    return {change.binding: change for change in changes if change.is_recheck} | _merge_saves(changes)
-
-
 def _merge_indirect(changes: list[Change]) -> list[Change]:
     """Return one indirect change for each binding, because they all need the same single update."""
     indirect: dict[Binding, Change] = {}
@@ -282,11 +295,10 @@ def _record_all(changes: list[Change], using: str, *, is_locked: bool = False) -
         changes.remove(deletion)
     saves = _merge_saves(changes)
     is_written = {binding: record_change(save, using) for binding, save in saves.items()}
-    contexts = _find_contexts(changes)
     for change in _merge_indirect(changes):
         if is_written.get(change.binding):
             continue
-        if (save := contexts.get(change.binding)) and save.attributes is not NO_ATTRIBUTES:
+        if (save := saves.get(change.binding)) and save.attributes is not NO_ATTRIBUTES:
             # The row's tenant or condition can depend on what the save had.
             change = replace(change, instance=None, attributes=save.attributes, variables=save.variables)
         record_change(change, using, is_locked=is_locked)

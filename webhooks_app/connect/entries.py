@@ -44,6 +44,11 @@ class Entry:
     is_deleted: bool = False
     is_removed: bool = False
 
+    @property
+    def lacks_tenant(self) -> bool:
+        """Whether the row has no tenant yet, although its binding reads one."""
+        return self.binding.has_tenant and self.snapshot.tenant == ""
+
     def stands_for(self, binding: Binding, *, any_table: bool) -> bool:
         """Return whether the entry also counts for another binding of its row. See `find_last_entry()`."""
         is_same_table = get_concrete_model(self.binding.model) is get_concrete_model(binding.model)

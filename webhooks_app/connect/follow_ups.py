@@ -29,7 +29,7 @@ from .contexts import run_with_variables
 from .entries import Entry
 from .instances import load_row
 from .outbox import writes_after_commit
-from .recording import Change, write_transition
+from .recording import Change, write_for_first_tenant, write_transition
 from .related_saves import RelatedWrite
 from .snapshots import (
     EXCLUDED,
@@ -84,9 +84,12 @@ class FollowUp:
         return follow_up
 
     def update_attributes(self, binding: Binding, instance: Model) -> None:
-        """Compare the saved row with the attributes that the receivers so far have left on its instance."""
+        """Compare the saved row with the attributes that the receivers so far have left on its instance.
+
+        Its loaded objects stay those of the save, because `refresh_from_db()` drops them.
+        """
         if entry := self.entries.get(binding.identify_row(binding.get_pk(instance), self.using)):
-            entry.attributes = capture_attributes(instance)
+            entry.attributes = replace(capture_attributes(instance), related=entry.attributes.related)
 
     def finish(self, instance: Model) -> None:
         """Compare the rows, and report those that the receivers have attached the saved instance to."""
@@ -146,8 +149,7 @@ class FollowUp:
                 return
             change = build_recheck(binding, entry.pk, entry.attributes, entry.variables)
             if not binding.reacts_to(UPDATED):
-                if current.tenant:
-                    write_transition(change, row, EXCLUDED, self.using)
+                write_for_first_tenant(change, entry, self.using)
                 return
             known = self._read_last_event(entry, row_key, current) or entry.snapshot
             if _differs(known, current) and _differs(known, current, first or self._take_snapshot(entry)):
@@ -186,9 +188,7 @@ class FollowUp:
 
 
 def _can_be_corrected(entry: Entry) -> bool:
-    """A binding that emits nothing for updates still sends `created` to a row's first tenant."""
-    lacks_tenant = entry.binding.has_tenant and entry.snapshot.tenant == ""
-    return not entry.is_deleted and (entry.binding.reacts_to(UPDATED) or lacks_tenant)
+    return not entry.is_deleted and (entry.binding.reacts_to(UPDATED) or entry.lacks_tenant)
 
 
 @contextmanager

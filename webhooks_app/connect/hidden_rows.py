@@ -88,9 +88,8 @@ class SessionWatch:
         if not may_change_session(sql) or "webhooks_app_" in sql or is_broken(connections[self._using]):
             return False
         if "search_path" in sql.lower():
-            return (
-                get_active_tenant(self._using) is None
-            )  # The schema of django-tenants is kept with each row.
+            # The schema of django-tenants is kept with each row.
+            return get_active_tenant(self._using) is None
         return self._depends_on_session
 
     @cached_property

@@ -7,6 +7,7 @@ the committed row.
 
 import dis
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from inspect import isclass, isfunction, ismethod, isroutine, signature, unwrap
@@ -21,6 +22,10 @@ from .contexts import Variables
 _ARGUMENTS: Final = ("tenant", "identity", "environment", "channels")
 
 _kept: ContextVar[tuple[Binding, Mapping[str, Any]] | None] = ContextVar("webhooks_recipients", default=None)
+
+
+class _RowNeeded(BaseException):
+    """A decorator has read the row. It must not be able to catch this as an error of its own."""
 
 
 @cache
@@ -47,19 +52,34 @@ def _ignores_row(function: Callable[[Any], Any]) -> bool:
     return all(parameter not in (operand if type(operand) is tuple else [operand]) for operand in operands)
 
 
-def keep_recipients(binding: Binding) -> Variables:
-    """Return the context variable with which `read_argument()` gives the current recipients."""
-    row = SimpleLazyObject(_reject_use)
-    return {_kept: (binding, {name: binding.getters[name](row) for name in list_ambient_arguments(binding)})}
+def read_without_row(binding: Binding, name: str) -> dict[str, Any]:
+    """Return an argument with its current value, or nothing if the function's decorator reads the row."""
+
+    def reject_use() -> NoReturn:
+        raise _RowNeeded
+
+    with suppress(_RowNeeded):
+        return {name: binding.getters[name](SimpleLazyObject(reject_use))}
+    return {}
 
 
-def _reject_use() -> NoReturn:
-    raise RuntimeError("A decorator reads the row, so its function has to wait for the committed row.")
+def keep_recipients(binding: Binding, recipients: Mapping[str, Any]) -> Variables:
+    """Return the context variable with which `read_argument()` gives these values."""
+    return {_kept: (binding, recipients)}
+
+
+def has_other_recipients(first: Variables, second: Variables) -> bool:
+    """Return whether the variables of two writes of a row have kept different values."""
+    return bool(first.get(_kept) != second.get(_kept))
+
+
+def get_kept_recipients(binding: Binding) -> Mapping[str, Any]:
+    """Return the arguments that the write whose variables are active has kept."""
+    kept = _kept.get()
+    return kept[1] if kept is not None and kept[0] is binding else {}
 
 
 def read_argument(binding: Binding, name: str, row: Model) -> Any:
     """Return the value of one of the binding's arguments for `emit()`."""
-    kept = _kept.get()
-    if kept is not None and kept[0] is binding and name in kept[1]:
-        return kept[1][name]
-    return binding.getters[name](row)
+    kept = get_kept_recipients(binding)
+    return kept[name] if name in kept else binding.getters[name](row)

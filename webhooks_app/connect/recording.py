@@ -26,6 +26,7 @@ from .hidden_rows import report_missing_row
 from .history import TransactionHistory
 from .instances import load_row
 from .outbox import amend_event, write_event, writes_after_commit
+from .recipients import get_kept_recipients
 from .snapshots import (
     EXCLUDED,
     FATAL_ERRORS,
@@ -69,6 +70,11 @@ class Change:
     variables: Variables = field(default_factory=capture_variables)
     draft: Draft | None = None
     position: int = 0
+
+    @property
+    def has_attributes(self) -> bool:
+        """Whether the change has an instance, or the attributes of one."""
+        return self.instance is not None or self.attributes is not NO_ATTRIBUTES
 
     def capture_attributes(self) -> Attributes:
         """Return the attributes that the instance had when this method was first called."""
@@ -162,6 +168,8 @@ def _record_change(change: Change, using: str, *, is_locked: bool) -> bool:
         return False
     if change.is_recheck and not _needs_recheck(binding, last):
         return False
+    if change.is_recheck and last and write_for_first_tenant(change, last, using):
+        return True
     if not binding.reacts_to(change.action):
         return False
     if change.is_indirect and last and last.snapshot.awaits_object:
@@ -190,6 +198,14 @@ def _needs_recheck(binding: Binding, last: Entry | None) -> bool:
     return binding.compares_states if last.type is None else last.event_id is not None
 
 
+def write_for_first_tenant(change: Change, last: Entry, using: str) -> bool:
+    """Emit `created` again if a signal receiver has given the row its first tenant. Return whether it has."""
+    if not (last.lacks_tenant and last.take_new_snapshot(using).tenant):
+        return False
+    row = load_row(change.binding.model, change.pk, using)
+    return row is not None and write_transition(change, row, EXCLUDED, using)
+
+
 def write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> bool:
     """Write the events that take receivers from `before`, which is None if unknown, to the stored row.
 
@@ -209,11 +225,11 @@ def write_transition(change: Change, row: Model, before: Snapshot | None, using:
         is_tolerated = change.tolerated_as and not isinstance(error, FATAL_ERRORS)
         if not (is_tolerated and before and before.tenant and take([]).tenant == ""):
             raise
-        _leave_tenant(
-            change, before, using
-        )  # The row has lost its tenant, and has no valid event without it.
+        # The row has lost its tenant, and has no valid event without it.
+        _leave_tenant(change, before, using)
         return False
-    if before and has_moved(before, snapshot):
+    # A row that does not decide its own tenant cannot move.
+    if before and has_moved(before, snapshot) and "tenant" not in get_kept_recipients(binding):
         _leave_tenant(change, before, using)
         # The first instance has the objects that the serializer has loaded and changed.
         return write_transition(change, load_row(binding.model, change.pk, using) or row, EXCLUDED, using)
@@ -254,7 +270,7 @@ def _remember_reported(entry: Entry, using: str) -> None:
         moves.set_earlier_state(entry.binding, entry.pk, using, None)
     if not entry.binding.compares_states:
         # A long transaction must not accumulate all its data.
-        entry.snapshot = Snapshot(is_included=True)
+        entry.snapshot = Snapshot(is_included=True, tenant=entry.snapshot.tenant)
     remember(entry, using)
 
 

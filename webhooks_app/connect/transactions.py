@@ -75,7 +75,11 @@ def ensure_transaction(using: str) -> AbstractContextManager[Any]:
 
 @contextmanager
 def _open_transaction(using: str) -> Iterator[None]:
-    is_test_case = connections[using].in_atomic_block
+    connection: Any = connections[using]
+    is_test_case = connection.in_atomic_block
+    is_manual_sqlite = connection.vendor == "sqlite" and not connection.get_autocommit()
+    if is_manual_sqlite and not connection.connection.in_transaction:
+        connection.connection.execute("BEGIN")  # Releasing a savepoint that began a transaction commits it.
     with (
         _simulate_atomic_block(using) if is_test_case else transaction.atomic(using=using),
         require_intact_transaction(using, _BROKEN_BY_RECEIVER),

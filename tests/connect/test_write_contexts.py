@@ -150,6 +150,14 @@ def test_shared_row_that_is_saved_for_two_tenants_reaches_both(tables, options):
     assert list_recipients() == [("updated", "a"), ("updated", "b")]
 
 
+def test_saves_with_the_same_queryset_of_channels_emit_one_event(tables):
+    Tag.objects.create(name="a")
+    connect(lambda row: row.total, channels=lambda _: Tag.objects.values_list("name", flat=True))
+    with transaction.atomic():
+        save(Order.objects.create(), total=1)
+    assert events() == [("created", 1)]
+
+
 def test_many_to_many_change_has_the_attributes_of_its_moment(tables):
     order = Order.objects.create()
     connect(names("tags"), tenant=lambda row: row.shop)

@@ -13,7 +13,7 @@ from functools import cache, partial
 from inspect import isclass, isfunction, ismethod, isroutine, signature, unwrap
 from typing import Any, Final, NoReturn
 
-from django.db.models import Model
+from django.db.models import Model, QuerySet
 from django.utils.functional import SimpleLazyObject
 
 from .bindings import Binding
@@ -59,7 +59,9 @@ def read_without_row(binding: Binding, name: str) -> dict[str, Any]:
         raise _RowNeeded
 
     with suppress(_RowNeeded):
-        return {name: binding.getters[name](SimpleLazyObject(reject_use))}
+        value = binding.getters[name](SimpleLazyObject(reject_use))
+        # A queryset of channels would be read later, and never equals that of another write.
+        return {name: list(value) if isinstance(value, QuerySet) else value}
     return {}
 
 

@@ -1,5 +1,5 @@
 # An image of the demo project. The web, worker and beat services run it with different commands.
-FROM python:3.13-slim
+FROM python:3.15-slim
 # DEBUG is off by default, so the container does not start without DJANGO_SECRET_KEY.
 ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 DEBUG=false
 WORKDIR /app
@@ -9,7 +9,7 @@ RUN pip install --no-cache-dir --disable-pip-version-check --root-user-action ig
 COPY manage.py ./
 COPY project project
 # The base image and an editable installation have no bytecode, and the processes cannot write any.
-RUN python -m compileall -q -x '/(idlelib|site-packages|test|tkinter)/' /usr/local/lib/python3.13 /app
+RUN python -m compileall -q -x '/(idlelib|site-packages|test|tkinter)/' /usr/local/lib/python3.15 /app
 # data/ holds files that are generated in development. Production reads its configuration from the environment.
 RUN useradd --system --uid 10001 --no-create-home app && mkdir data && chown app data
 USER app

@@ -1,13 +1,13 @@
-# Requires Python 3.11 or later, git and make. Python dependencies are installed in .venv and .tools.
+# Requires Python 3.15 or later, git and make. Python dependencies are installed in .venv and .tools.
 # Set PYTHON=/path/to/python3 to choose the interpreter.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo test-fast test test-ci test-rest test-all test-newest release-check browser chaos
-.PHONY: bench lint matrix docs clean setup
+.PHONY: help demo test-fast test test-ci test-rest test-all release-check browser chaos
+.PHONY: bench lint update docs clean setup
 
-VERSION_CHECK = import sys; sys.exit(sys.version_info < (3, 11))
-PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
+VERSION_CHECK = import sys; sys.exit(sys.version_info < (3, 15))
+PYTHON ?= $(shell for each in python3 python3.15; do \
 	$$each -c '$(VERSION_CHECK)' 2>/dev/null && { echo $$each; break; }; done)
 RUN := .venv/bin/python
 STAMP := .venv/webhooks-setup
@@ -37,9 +37,6 @@ test-rest: $(STAMP) ## Run the tests that test, browser and chaos leave out, and
 test-all: $(STAMP) ## Run both test and test-rest
 	@$(RUN) -m scripts.test --all $(ARGS)
 
-test-newest: $(STAMP) ## Run test-fast and the tests that depend on Django's internals on the newest Python and Django
-	@$(RUN) -m scripts.newest
-
 browser: $(STAMP) ## Test the admin and portal in Chromium and Firefox (PICTURES=1 updates the screenshots)
 	@$(RUN) -m scripts.test --part=browser $(ARGS)
 	@$(if $(PICTURES),cp data/browser/howto-*.png docs/howto/pictures/)
@@ -53,20 +50,20 @@ bench: $(STAMP) ## Run the benchmarks and print JSON results (QUICK=1 runs a sho
 lint: $(STAMP) ## Check style, types, imports, translations, docs, migrations and the API schema
 	@$(RUN) -m scripts.lint
 
-matrix: $(STAMP) ## Run the tests on each installed Python version (ARGS="-p 3.12" selects one)
-	@$(RUN) -m nox $(ARGS)
+update: $(STAMP) ## Pin the latest releases of the Python dependencies in constraints.txt
+	@$(RUN) -m scripts.update_pins
 
 docs: $(STAMP) ## Build the documentation site in build/docs and check its links
 	@$(RUN) -m sphinx --quiet --fresh-env --fail-on-warning --conf-dir docs . build/docs
 	@echo "Open build/docs/index.html in a browser."
 
 clean: ## Remove environments, caches and build output
-	rm -rf .venv .nox .tools build dist *.egg-info tests/node/node_modules
+	rm -rf .venv .tools build dist *.egg-info tests/node/node_modules
 	rm -rf .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 setup: $(STAMP) ## Create or update .venv and .tools
 
 $(DEMO_STAMP) $(STAMP): pyproject.toml requirements.txt constraints.txt tests/node/package-lock.json scripts/setup.py
-	@test -n "$(PYTHON)" || { echo "Python 3.11 or newer is needed: apt-get install python3"; exit 1; }
+	@test -n "$(PYTHON)" || { echo "Python 3.15 or later is needed: uv python install 3.15"; exit 1; }
 	@$(PYTHON) -m scripts.setup $(if $(filter $(DEMO_STAMP),$@),--demo)

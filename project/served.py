@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 MAX_CONTENT_TYPE_LENGTH = 256
 
 
-def reject_malformed_requests(environ: "WSGIEnvironment", start_response: "StartResponse") -> Iterable[bytes]:
+def reject_malformed_requests(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
     """Reject requests that would make Django raise before any view runs and email a report to ADMINS."""
     fields = environ.get("QUERY_STRING", "").count("&") + 1
     if fields <= settings.DATA_UPLOAD_MAX_NUMBER_FIELDS and _is_valid_content_type(
@@ -35,7 +35,7 @@ def _is_valid_content_type(content_type: str) -> bool:
         return False
     try:
         _, options = parse_header_parameters(content_type)
-    except (ValueError, LookupError):
+    except ValueError, LookupError:
         return False
     return options.get("charset", "utf-8").lower() in {"utf-8", "utf8"}
 

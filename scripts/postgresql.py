@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from scripts import packages, test
-from scripts.newest import install_from_conda_forge, succeeds
+from scripts.conda import install_from_conda_forge, succeeds
 from scripts.results import summarize
 from scripts.servers.postgres import BIN_VARIABLE, DEBIAN_FOLDER, DEFAULT_LOCALE, LOCALE_VARIABLE, Postgres
 from scripts.servers.processes import ServerError

@@ -11,7 +11,6 @@ from scripts.suites import PARTS, ROOT
 # The arguments of `python -m` for each part.
 COMMANDS = {
     **{name: ("scripts.test", f"--part={name}") for name in PARTS},
-    "newest": ("scripts.newest",),
     "postgresql": ("scripts.postgresql",),
 }
 

@@ -10,7 +10,6 @@ Run `python -m scripts.services` to see which servers are installed. Add package
 import shutil
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
 from scripts import packages
 from scripts.servers import mariadb, nats, pgbouncer, postgres, rabbitmq, redis
@@ -26,7 +25,6 @@ from scripts.servers.redis import Redis
 
 __all__ = [
     "PACKAGES",
-    "UWSGI_PLUGINS",
     "Kafka",
     "MariaDB",
     "MySQL",
@@ -55,10 +53,8 @@ PACKAGES = {
     "apache2-bin": "Apache",
     "haproxy": "HAProxy",
     "squid": "Squid",
-    "uwsgi-plugin-python3": "uWSGI",
     "iproute2": "iproute2",  # It configures the hosts of `tests/network`.
 }
-UWSGI_PLUGINS = Path("/usr/lib/uwsgi/plugins")
 
 
 def missing() -> list[str]:
@@ -75,7 +71,6 @@ def missing() -> list[str]:
         "apache2-bin": find_daemon("apache2"),
         "haproxy": find_daemon("haproxy"),
         "squid": find_daemon("squid"),
-        "uwsgi-plugin-python3": next(UWSGI_PLUGINS.glob("python3*_plugin.so"), None),
         "iproute2": find_daemon("ip"),
     }
     return [package for package, program in programs.items() if program is None]

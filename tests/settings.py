@@ -92,7 +92,6 @@ TEMPLATES = [
         },
     }
 ]
-# Django 6.1 needs this setting, and earlier versions use EMAIL_BACKEND. Both keep email in memory.
 MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
 

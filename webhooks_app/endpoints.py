@@ -11,7 +11,7 @@ import logging
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from types import EllipsisType
-from typing import Any, Literal, NamedTuple, TypeAlias, TypedDict, Unpack
+from typing import Any, Literal, NamedTuple, TypedDict, Unpack
 from uuid import UUID
 
 from django.db.models import QuerySet
@@ -84,7 +84,7 @@ __all__ = [
 logger = logging.getLogger("webhooks_app.endpoints")
 
 # An instance, a public ID ("whk_...") or a primary key.
-EndpointRef: TypeAlias = Endpoint | str | int
+type EndpointRef = Endpoint | str | int
 
 
 class EndpointWithSecret(NamedTuple):

@@ -49,10 +49,10 @@ _POOL_PROCESS_UID = "webhooks_app.begin"
 class _CeleryWorker:
     """The Celery worker that this process belongs to. Forked pool processes inherit this on purpose."""
 
-    pool: "PoolState | None" = None
+    pool: PoolState | None = None
 
     @property
-    def times(self) -> "SharedTimes | None":
+    def times(self) -> SharedTimes | None:
         """The schedule that the pool's delivery loops share."""
         return None if self.pool is None else self.pool.times
 
@@ -204,7 +204,7 @@ def _avoid_inline_delivery() -> None:
         publisher.install(_WorkerThreads())
 
 
-def _list_services(*, delivers: bool = False, runs_jobs: bool = False) -> "list[Service]":
+def _list_services(*, delivers: bool = False, runs_jobs: bool = False) -> list[Service]:
     from .notifications.thread import list_notification_services
     from .worker.services import build_pruning_service, list_delivery_services, list_job_services
 

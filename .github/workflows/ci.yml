@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # Without an init process, the servers that tests kill would remain as zombies.
       options: --init --shm-size 1g
     steps:
@@ -33,7 +33,7 @@ jobs:
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       - name: Install the programs of optional tests
         run: apt-get update && apt-get install --yes --no-install-recommends faketime jq
       - run: .ci/run
@@ -60,10 +60,10 @@ jobs:
           - sqlite
           - grids
           - large_events
-          - newest
+          - nonces
           - postgresql
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # The part `network` creates network namespaces, with their own devices and kernel parameters.
       options: --init --shm-size 1g ${{ matrix.part == 'network' && '--privileged' || '' }}
     steps:
@@ -75,15 +75,9 @@ jobs:
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       - name: Install the programs of optional tests
         run: apt-get update && apt-get install --yes --no-install-recommends faketime jq
-      - name: Install newer Pythons beside the oldest
-        if: matrix.part == 'projects' || matrix.part == 'newest'
-        run: |
-          pip install uv
-          uv python install 3.14 3.15
-          echo "$HOME/.local/bin" >> "$GITHUB_PATH"
       - name: Install the oldest and the newest PostgreSQL
         if: matrix.part == 'postgresql'
         run: |
@@ -102,31 +96,3 @@ jobs:
         with:
           dotnet-version: 10.0.x
       - run: make release-check PARTS=${{ matrix.part }}
-
-  matrix:
-    name: Python ${{ matrix.python }}
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        # noxfile.py chooses the Django version.
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
-    container:
-      image: python:${{ matrix.python }}-bookworm
-      options: --init --shm-size 1g
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-          persist-credentials: false
-      - name: Let git read the checkout, which another user owns
-        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 22
-      - name: Install the servers
-        run: |
-          make setup
-          .venv/bin/python -c "from scripts import services; services.install_missing(list(services.PACKAGES))"
-      - run: make matrix ARGS="-p ${{ matrix.python }}"

@@ -37,7 +37,7 @@ class Run:
         return quick if self.quick else full
 
     @contextlib.contextmanager
-    def stage(self, template: str = TEMPLATE) -> Iterator["Stage"]:
+    def stage(self, template: str = TEMPLATE) -> Iterator[Stage]:
         """Create an isolated environment for a benchmark."""
         from bench.stage import Stage
 

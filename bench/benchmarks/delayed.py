@@ -45,7 +45,7 @@ def delayed_deliveries(run: Run) -> Iterator[Result]:
         with_delayed = [result[key] for result in rounds[True]]
         metrics[f"without_{key}"] = round(median(without), 2)
         metrics[f"with_{key}"] = round(median(with_delayed), 2)
-        ratios[key] = median(map(truediv, with_delayed, without))
+        ratios[key] = median(map(truediv, with_delayed, without, strict=True))
     metrics["throughput_cost"] = round(1 - ratios["per_s"], 3)
     metrics["latency_cost"] = round(ratios["p50_ms"] - 1, 3)
     yield Result("delayed", metrics, (at_most("throughput_cost", 0.05), at_most("latency_cost", 0.05)))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from django.conf import settings
 from django.contrib.auth.models import User
@@ -37,7 +37,7 @@ from webhooks_app.models import Delivery, Endpoint, Event, Job, OutboxEntry
 from webhooks_app.tenants import remove_tenant
 
 # An operation returns a function that verifies its result, and that is not timed.
-Verify: TypeAlias = Callable[[], None]
+type Verify = Callable[[], None]
 
 MAX_TENANTS: Final = 5_000
 MIN_EVENTS_PER_TENANT: Final = 200

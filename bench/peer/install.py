@@ -11,6 +11,6 @@ def install_peer() -> None:
     """Create or update the environment."""
     requirements = str(ROOT / "bench" / "peer" / "requirements.txt")
     try:
-        setup.install_project(setup.make_venv(VENV), "-r", requirements, *setup.CONSTRAINTS, groups=())
+        setup.install_project(setup.make_venv(VENV), "-r", requirements, groups=())
     except SystemExit as error:
         raise RuntimeError(f"Could not install django-webhook2: {error}") from None

@@ -135,7 +135,7 @@ class Receiver:
     def _verify(self, host: str, headers: dict[str, str], body: bytes) -> bool:
         try:
             Webhook(self.secrets[host]).verify(body, headers)
-        except (KeyError, ValueError, WebhookVerificationError):
+        except KeyError, ValueError, WebhookVerificationError:
             return False
         return True
 

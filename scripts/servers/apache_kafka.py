@@ -71,7 +71,7 @@ class ApacheKafka(Server):
     start_seconds = 300.0
     stop_seconds = 60.0
 
-    def __init__(self, *, joins: "ApacheKafka | None" = None) -> None:
+    def __init__(self, *, joins: ApacheKafka | None = None) -> None:
         libs = os.environ.get("TEST_KAFKA_LIBS")
         if not libs:
             raise OptionalServerError("Apache Kafka (set TEST_KAFKA_LIBS to the folder of its jars)")

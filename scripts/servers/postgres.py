@@ -70,7 +70,7 @@ class Postgres(Server):
         """Return the URL of a database of this server."""
         return f"postgres://{USER}@127.0.0.1:{self.port}/{database}"
 
-    def replicate_from(self, primary: "Postgres") -> None:
+    def replicate_from(self, primary: Postgres) -> None:
         """Copy a running server, so that this server starts as its standby. Call this before `start()`."""
         options = ["-U", USER, "-D", str(self.data), "--write-recovery-conf", "--checkpoint=fast"]
         self.run([str(self.bin / "pg_basebackup"), *primary._connection_options(), *options])

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from html import unescape
 from typing import Any
 
-import django
 import pytest
 from django.contrib.admin import site
 from django.contrib.admin.models import LogEntry
@@ -246,7 +245,7 @@ def test_the_report_of_an_error_has_no_secret_header(
 ) -> None:
     """Django emails POST data to ADMINS. The HTML version also includes local variables."""
     address = "operator@example.com"
-    settings.ADMINS = [address if django.VERSION >= (6, 0) else ("Operator", address)]
+    settings.ADMINS = [address]
     url = ADD if page == "add" else settings_url(rows.registered().endpoint.pk)
     sent = fields_of(
         boss.get(url).content.decode(),

@@ -1,4 +1,4 @@
-"""The test settings with a policy that allows only scripts and styles with a nonce. They need Django 6.1."""
+"""The test settings with a policy that allows only scripts and styles with a nonce."""
 
 from tests import settings
 from tests.settings import *  # noqa: F403

@@ -19,10 +19,8 @@ def list_warnings(check_id):
 
 
 @pytest.fixture
-def model(monkeypatch):
+def model():
     """A model with an `auto_now` field, whose rows the database deletes with their parents."""
-    if not hasattr(models, "DB_CASCADE"):  # Django 6.1 added it.
-        monkeypatch.setattr(models, "DB_CASCADE", lambda *arguments: None, raising=False)
     with isolate_apps("tests.testapp"):
 
         class Contact(models.Model):
@@ -67,7 +65,6 @@ def test_rows_that_the_database_deletes(model, action, is_reported):
     assert ["Contact.parent" in text for text in list_warnings("W023")] == [True] * is_reported
 
 
-@pytest.mark.skipif(not hasattr(models, "DB_CASCADE"), reason="Django 6.1 added DB_CASCADE")
 def test_warning_about_the_databases_deletions_is_true(model, transactional_db):
     connect(lambda row: {"id": row.pk}, model, events={"deleted": "deleted"})
     assert len(list_warnings("W023")) == 1
@@ -116,7 +113,6 @@ def test_related_rows_that_the_database_deletes(shop, options, keys):
     assert [re.search(r"through (\S+)", text)[1] for text in list_warnings("W023")] == keys
 
 
-@pytest.mark.skipif(not hasattr(models, "DB_CASCADE"), reason="Django 6.1 added DB_CASCADE")
 def test_hint_for_related_rows_makes_the_event_appear(shop, model, transactional_db):
     connect(str, shop.Sale, related=["rows"], include_many_to_many=False)
     [hint] = [message.hint for message in check_settings() if message.id == "webhooks_app.W023"]

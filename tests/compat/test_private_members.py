@@ -1,7 +1,7 @@
 """The private members of other libraries that the app relies on still exist.
 
 If a library renames a method, the app's override silently stops running, together with any limit that it
-enforces. The nox session `newest` runs these tests with the newest releases.
+enforces.
 """
 
 import inspect

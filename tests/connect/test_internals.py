@@ -5,6 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
+import django
 import pytest
 import sentry_sdk
 from django.db import IntegrityError, connection, transaction
@@ -15,7 +16,6 @@ from django.test import TestCase
 from sentry_sdk.integrations.django import DjangoIntegration
 from sentry_sdk.integrations.django.signals_handlers import patch_signals
 
-from noxfile import VERSIONS
 from tests.support.connect.model_events import connect, events
 from tests.support.connect.models import Gift, Invoice, Line, Order, Tag
 from webhooks_app.connect import internals
@@ -51,8 +51,8 @@ def register_callback():
     return lambda: transactions.has_callback(connection, position, callback)
 
 
-def test_newest_tested_version_is_that_of_the_matrix():
-    assert ".".join(map(str, NEWEST_TESTED_DJANGO)) == VERSIONS[-1][1]
+def test_newest_tested_version_is_the_installed_one():
+    assert django.VERSION[:2] == NEWEST_TESTED_DJANGO
 
 
 def test_no_other_module_uses_these_members():

@@ -1,6 +1,5 @@
 """A project that emits while it loads. It is a WSGI application, and a script that forks a child."""
 
-import asyncio
 import multiprocessing
 import sys
 import threading
@@ -57,8 +56,6 @@ def run_child(folder):
     print("child published")
 
 
-# uWSGI uses the system's Python. Before 3.11.3, redis-py imports this backport, which may not be installed.
-sys.modules.setdefault("async_timeout", asyncio)
 sys.addaudithook(prolong_import)
 django.setup()
 emit()

@@ -16,6 +16,7 @@ from scripts.servers.processes import descendants, signal_tree, wait_until
 from tests.e2e.choice import Choice
 
 ROOT = Path(__file__).resolve().parents[2]
+UWSGI = str(Path(sys.executable).with_name("uwsgi"))
 START_SECONDS = 120.0
 # The start of each thread's stack in faulthandler output.
 STACK = "most recent call first"

@@ -2,30 +2,25 @@
 
 import re
 import sys
-import sysconfig
 from contextlib import ExitStack
 
 import pytest
 import requests
 
-from scripts.services import UWSGI_PLUGINS
 from tests.e2e.broker import redis_broker
-from tests.e2e.processes import ROOT, Process
-from tests.support.plugins.servers import requires
+from tests.e2e.processes import ROOT, UWSGI, Process
 from tests.support.timeouts import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.long
 
 SITE = "tests.e2e.forking_site"
-PLUGIN = UWSGI_PLUGINS / f"python{sys.version_info.major}{sys.version_info.minor}_plugin.so"
 GUNICORN = [sys.executable, "-m", "gunicorn", "--bind=127.0.0.1:0", "--no-control-socket", "--timeout=0"]
-UWSGI = ["uwsgi-core", f"--plugin={PLUGIN}", "--http-socket=127.0.0.1:0", "--threads=2", f"--module={SITE}"]
+UWSGI_OPTIONS = ["--http-socket=127.0.0.1:0", "--threads=2", f"--module={SITE}"]
 
 
 class Site(Process):
     def __init__(self, stage, command, ready_mark):
-        environment = {"PYTHONPATH": f"{ROOT}:{sysconfig.get_path('purelib')}"}
-        super().__init__(stage.folder, stage.choice, environment=environment)
+        super().__init__(stage.folder, stage.choice, environment={"PYTHONPATH": str(ROOT)})
         self._command = command
         self.ready_mark = ready_mark
         stage.keep(self)
@@ -41,12 +36,6 @@ class Site(Process):
 @pytest.fixture
 def stage(make_stage, own_redis):
     return make_stage(redis_broker(own_redis.url))
-
-
-@pytest.fixture
-def _plugin():
-    if not PLUGIN.exists():
-        pytest.skip("not run, optional: the system's uWSGI has no plugin for this version of Python")
 
 
 def interrupt(server, state):
@@ -85,8 +74,6 @@ def test_gunicorn_with_preload(stage, own_redis, state):
     assert site.get() == "published"
 
 
-@requires("uwsgi-plugin-python3")
-@pytest.mark.usefixtures("_plugin")
 @pytest.mark.parametrize(
     ("state", "options"),
     [
@@ -98,16 +85,14 @@ def test_gunicorn_with_preload(stage, own_redis, state):
 )
 def test_uwsgi(stage, own_redis, state, options):
     with interrupt(own_redis, state):
-        site = Site(stage, [*UWSGI, *options], "spawned uWSGI worker").start()
+        site = Site(stage, [UWSGI, *UWSGI_OPTIONS, *options], "spawned uWSGI worker").start()
     assert {site.get() for _ in range(6)} == {"published"}
 
 
-@requires("uwsgi-plugin-python3")
-@pytest.mark.usefixtures("_plugin")
 def test_uwsgi_worker_sends_inline_after_its_master_has(stage):
     stage.endpoint()
     stage.choice.webhooks["QUEUE"] = "inline"
-    site = Site(stage, [*UWSGI, "--master"], "spawned uWSGI worker").start()
+    site = Site(stage, [UWSGI, *UWSGI_OPTIONS, "--master"], "spawned uWSGI worker").start()
     assert site.said("threads: ['MainThread']")
     assert site.get() == "published"
     stage.settle()

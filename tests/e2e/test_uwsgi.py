@@ -1,23 +1,14 @@
-"""Under uWSGI, no request talks to the broker, and events arrive even if background threads cannot run."""
+"""Under uWSGI, no request talks to the broker, and events arrive with and without its threads."""
 
 import re
-import sys
-import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
 import requests
 from kombu import Connection
 
-from scripts.services import UWSGI_PLUGINS
 from tests.e2e.broker import rabbitmq_broker
-from tests.e2e.processes import ROOT, Process
-from tests.support.plugins.servers import requires
+from tests.e2e.processes import ROOT, UWSGI, Process
 from tests.support.timeouts import TIMEOUT_SECONDS
-
-pytestmark = requires("uwsgi-plugin-python3")
-
-PLUGIN = UWSGI_PLUGINS / f"python{sys.version_info.major}{sys.version_info.minor}_plugin.so"
 
 
 class Uwsgi(Process):
@@ -25,13 +16,12 @@ class Uwsgi(Process):
     ready_mark = "spawned uWSGI worker"
 
     def __init__(self, stage, arguments):
-        environment = {"PYTHONPATH": f"{ROOT}:{sysconfig.get_path('purelib')}"}
-        super().__init__(stage.folder, stage.choice, environment=environment)
+        super().__init__(stage.folder, stage.choice, environment={"PYTHONPATH": str(ROOT)})
         self._arguments = arguments
 
     def command(self):
         options = ["--http-socket=127.0.0.1:0", "--master", "--die-on-term", "--need-app", *self._arguments]
-        return ["uwsgi-core", f"--plugin={PLUGIN}", "--module=tests.e2e.wsgi", *options]
+        return [UWSGI, "--module=tests.e2e.wsgi", *options]
 
     def emit(self, count):
         """Send requests from eight clients, and return the IDs of their events."""
@@ -51,12 +41,9 @@ def count_messages(broker):
 
 def test_requests_do_not_wait_for_the_broker(make_stage, own_rabbitmq):
     """The two servers share one test because RabbitMQ takes six seconds to start."""
-    if not PLUGIN.exists():
-        pytest.skip("not run, optional: the system's uWSGI has no plugin for this version of Python")
     stage = make_stage(rabbitmq_broker(own_rabbitmq.url))
     stage.endpoint()
     threaded = Uwsgi(stage, ["--threads=8"])
-    # Before uWSGI 2.0.27, the background threads of this server run only during a request.
     unthreaded = Uwsgi(stage, [])
     for server in (threaded, unthreaded):
         stage.keep(server)
@@ -68,7 +55,7 @@ def test_requests_do_not_wait_for_the_broker(make_stage, own_rabbitmq):
     with own_rabbitmq.frozen():
         events += threaded.emit(16) + unthreaded.emit(16)
     stage.settle()
-    # No later request lets the suspended thread publish the wake-up message of this event.
+    # No later request follows this event.
     events += unthreaded.emit(1)
     stage.settle()
     assert {post.event_id for post in stage.receiver.posts} == set(events)

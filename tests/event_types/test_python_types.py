@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Literal, NamedTuple, NewType, NotRequired, TypedDict
 from uuid import UUID
 
 import pydantic
@@ -21,8 +21,6 @@ from tests.testapp.models import Order
 from webhooks_app import emit, event_type
 from webhooks_app.exceptions import ConfigurationError, InvalidEvent
 from webhooks_app.models import OutboxEntry
-
-T = TypeVar("T")
 
 
 @pytest.fixture
@@ -40,11 +38,11 @@ def send(db, settings):
 
 @dataclass
 class Node:
-    kids: list["Node"]
+    kids: list[Node]
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     items: list[T]
 
 
@@ -64,7 +62,7 @@ class Options(TypedDict):
 
 class Part(pydantic.BaseModel):
     unit_price: Decimal = pydantic.Field(serialization_alias="unitPrice")
-    parts: list["Part"] = []
+    parts: list[Part] = []
 
 
 @pytest.mark.parametrize(
@@ -98,7 +96,7 @@ def test_dataclass_field_and_example_agree_with_emit(send, annotation, value, wr
 def test_local_dataclass_can_refer_to_itself(send):
     @dataclass
     class Tree:
-        kids: list["Tree"]
+        kids: list[Tree]
 
     event_type("a.b", schema=Tree)
     assert send(Tree([Tree([])])) == {"kids": [{"kids": []}]}

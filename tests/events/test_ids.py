@@ -14,9 +14,6 @@ from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.ids import attempt_id, parse_id
 from webhooks_app.runtime import ids
 
-# Python 3.12 warns about forking with threads, which other tests may have left running.
-pytestmark = pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
-
 
 def _write_and_exit(write: int, make: Callable[[], str]) -> NoReturn:
     status = 1

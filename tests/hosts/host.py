@@ -10,12 +10,11 @@ import sys
 import tempfile
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 import psycopg
-import pytest
 from standardwebhooks import Webhook
 
 from scripts.servers.processes import Server, ask, wait_until
@@ -28,17 +27,10 @@ METADATA = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 ALL_EXTRAS = list(METADATA["optional-dependencies"])
 PASSWORD, GITHUB_SECRET = "a-password-for-tests", "a-provider-secret-for-tests"
 TIMEOUT = 120
-# Where version managers install interpreters, relative to the home directory.
-PYTHON_DIRECTORIES = (
-    ".pyenv/versions",
-    ".local/share/uv/python",
-    ".asdf/installs/python",
-    ".local/share/mise/installs/python",
-)
 
 WSGI = "gunicorn django.core.wsgi:get_wsgi_application() --threads 4 --bind 127.0.0.1:{port}"
 ASGI = "uvicorn django.core.asgi:get_asgi_application --factory --lifespan off --port {port}"
-# The schedule stays in memory. On Python 3.13, an embedded beat occasionally fails to lock its schedule file.
+# The schedule stays in memory, because an embedded beat occasionally fails to lock its schedule file.
 CELERY = (
     "celery -A config worker --beat --scheduler celery.beat.Scheduler "
     "-Q webhooks,celery -c 1 -l info --without-mingle"
@@ -74,18 +66,6 @@ def lowest_versions() -> list[str]:
     return [re.sub(r"(\[.*\])?>=([\w.]+).*", r"==\2", each) for group in groups for each in group]
 
 
-def find_python(*versions: str) -> str:
-    """Return the interpreter of the first of these Python versions that is installed."""
-    for version in versions:
-        name = f"python{version}"
-        managed = [path for each in PYTHON_DIRECTORIES for path in Path.home().glob(f"{each}/*/bin/{name}")]
-        for candidate in (name, *sorted(managed, reverse=True)):
-            # The shim of a version manager fails if its version is not active.
-            with suppress(OSError, CommandFailed):
-                return run(candidate, "-c", "import sqlite3, ssl, sys; print(sys.executable)").strip()
-    pytest.skip(f"not run: a host project needs Python {versions[-1]} (uv python install {versions[-1]})")
-
-
 def tables(database_url: str, schema: str = "public") -> set[str]:
     with psycopg.connect(database_url) as connection:
         rows = connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = %s", [schema])
@@ -98,7 +78,7 @@ class Process(Server):
     name = "host"
     start_seconds = TIMEOUT
 
-    def __init__(self, host: "Host", arguments: str) -> None:
+    def __init__(self, host: Host, arguments: str) -> None:
         super().__init__()
         self.account = None  # Another account may not be able to read the interpreter.
         self.host, self.arguments = host, arguments
@@ -144,12 +124,11 @@ class Host:
         *packages: str,
         extras: Sequence[str],
         pins: Sequence[str],
-        python: str = sys.executable,
     ) -> None:
         self.extras = extras
         (self.folder / "pins.txt").write_text("\n".join(pins))
         requirements = [f"{wheel}[{','.join(extras)}]", "django-environ", "whitenoise", *packages]
-        uv("venv", "--python", python, cwd=self.folder)
+        uv("venv", "--python", sys.executable, cwd=self.folder)
         uv("pip", "install", "--python", self.python, "-c", "pins.txt", *requirements, cwd=self.folder)
 
     def manage(self, *arguments: str, **environment: str) -> str:

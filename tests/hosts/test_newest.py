@@ -1,11 +1,10 @@
-"""The newest supported Django and Python, with ASGI, a connection pool and Celery's prefork worker."""
+"""The pinned versions, with ASGI, a connection pool and Celery's prefork worker."""
 
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from noxfile import VERSIONS
 from scripts.services import Redis
 from tests.support.databases import made
 
@@ -15,7 +14,6 @@ from .host import (
     ASGI,
     CELERY,
     Host,
-    find_python,
     locked_versions,
     started,
 )
@@ -26,18 +24,13 @@ pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
 @pytest.fixture(scope="module")
 def host(wheel: Path, postgres_url: str, stack: ExitStack) -> Host:
-    _, django = VERSIONS[-1]
-    python = find_python("3.14", "3.13", "3.12")
     host = Host(
         "newest",
         stack,
         DATABASE_URL=stack.enter_context(made(postgres_url)),
         BROKER_URL=stack.enter_context(started(Redis)).url,
     )
-    pins = [pin for pin in locked_versions() if not pin.startswith("Django==")]
-    host.install(
-        wheel, f"Django~={django}.0", "psycopg[pool]", "uvicorn", extras=ALL_EXTRAS, pins=pins, python=python
-    )
+    host.install(wheel, "psycopg[pool]", "uvicorn", extras=ALL_EXTRAS, pins=locked_versions())
     host.migrate()
     host.start(ASGI, CELERY)
     return host

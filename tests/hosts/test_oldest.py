@@ -16,7 +16,6 @@ from .host import (
     CELERY,
     WSGI,
     Host,
-    find_python,
     lowest_versions,
     started,
     tables,
@@ -28,7 +27,6 @@ pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
 @pytest.fixture(scope="module")
 def host(wheel: Path, postgres_url: str, stack: ExitStack) -> Host:
-    python = find_python("3.11")
     primary, replica, analytics = (stack.enter_context(made(postgres_url)) for _ in range(3))
     host = Host(
         "oldest",
@@ -38,7 +36,7 @@ def host(wheel: Path, postgres_url: str, stack: ExitStack) -> Host:
         ANALYTICS_URL=analytics,
         BROKER_URL=stack.enter_context(started(Redis)).url,
     )
-    host.install(wheel, "gunicorn", "kombu[redis]", extras=ALL_EXTRAS, pins=lowest_versions(), python=python)
+    host.install(wheel, "gunicorn", "kombu[redis]", extras=ALL_EXTRAS, pins=lowest_versions())
     host.migrate("analytics")
     # From here on, the replica is a read-only copy that never catches up.
     source, copy = (url.rpartition("/")[2] for url in (primary, replica))

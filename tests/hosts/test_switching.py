@@ -2,6 +2,7 @@
 
 import hmac
 import json
+import sys
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from tests.support.databases import made
 from tests.support.net.receiver import Receiver
 
-from .host import CommandFailed, Host, locked_versions
+from .host import CommandFailed, Host, uv
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
@@ -50,28 +51,45 @@ def take_verified_requests(receiver: Receiver) -> list[tuple[str, bytes, str, st
     return sorted(requests)
 
 
+def deploy(host: Host, sender: str, package: str | Path) -> None:
+    """Replace the project's environment. django-webhook requires an older Django than the app."""
+    host.environment["SENDER"] = sender
+    uv("venv", "--clear", "--python", sys.executable, cwd=host.folder)
+    uv(
+        "pip",
+        "install",
+        "--python",
+        host.python,
+        package,
+        "django-environ",
+        "psycopg[binary]",
+        cwd=host.folder,
+    )
+
+
 def test_cutover_and_rollback(wheel: Path, postgres_url: str, stack: ExitStack):
     receiver = stack.enter_context(Receiver())
-    host = Host(
-        "switching", stack, SENDER="django_webhook", DATABASE_URL=stack.enter_context(made(postgres_url))
-    )
-    host.install(wheel, "django-webhook==0.0.15", extras=["postgres"], pins=locked_versions())
+    host = Host("switching", stack, DATABASE_URL=stack.enter_context(made(postgres_url)))
+    deploy(host, "django_webhook", "django-webhook==0.0.15")
     host.manage("migrate", "--run-syncdb")
     host.shell(CREATE_WEBHOOKS.format(tokens=TOKENS, url=receiver.origin) + CHANGE_CONTRACT)
     original = take_verified_requests(receiver)
     assert [path for path, *_ in original] == ["/signed"] * 3 + ["/unsigned"]
 
-    with pytest.raises(CommandFailed, match="would arrive twice"):
-        host.manage("check", SENDER="django_webhook webhooks_app")
-
-    host.environment["SENDER"] = "webhooks_app"
+    deploy(host, "webhooks_app", wheel)
     host.manage("migrate")
     assert "Imported: 3." in host.manage("webhooks_import", "django-webhook")
     assert "Already imported: 3." in host.manage("webhooks_import", "django-webhook")
     host.shell(CHANGE_CONTRACT)
     assert take_verified_requests(receiver) == original
 
-    host.environment["SENDER"] = "django_webhook"
+    # An installation that ignores the package's requirements can have both senders.
+    uv("pip", "install", "--python", host.python, "django-model-utils", cwd=host.folder)
+    uv("pip", "install", "--python", host.python, "--no-deps", "django-webhook==0.0.15", cwd=host.folder)
+    with pytest.raises(CommandFailed, match="would arrive twice"):
+        host.manage("check", SENDER="django_webhook webhooks_app")
+
+    deploy(host, "django_webhook", "django-webhook==0.0.15")
     host.shell(CHANGE_CONTRACT)
     assert take_verified_requests(receiver) == original
 
@@ -92,10 +110,8 @@ def take_fork_bodies(receiver: Receiver) -> list[str]:
 
 def test_cutover_from_the_fork(wheel: Path, postgres_url: str, stack: ExitStack):
     receiver = stack.enter_context(Receiver())
-    host = Host(
-        "switching", stack, SENDER="django_webhook", DATABASE_URL=stack.enter_context(made(postgres_url))
-    )
-    host.install(wheel, "django-webhook2==0.11.0", extras=["postgres"], pins=locked_versions())
+    host = Host("switching", stack, DATABASE_URL=stack.enter_context(made(postgres_url)))
+    deploy(host, "django_webhook", "django-webhook2==0.11.0")
     host.manage("migrate", "--run-syncdb")
     host.shell(CREATE_WEBHOOKS.format(tokens=TOKENS, url=receiver.origin))
 
@@ -111,7 +127,8 @@ def test_cutover_from_the_fork(wheel: Path, postgres_url: str, stack: ExitStack)
     assert all("modified_at" in body for body in complete)
     assert not any("reference" in body for body in limited)
 
-    host.environment["SENDER"] = "webhooks_app"
+    host.environment["FORK"] = "1"
+    deploy(host, "webhooks_app", wheel)
     host.manage("migrate")
     assert "Imported: 3." in host.manage("webhooks_import", "django-webhook")
     assert change_with_each_serializer() == [complete, limited]

@@ -5,6 +5,7 @@ from asyncio import CancelledError
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from enum import Enum
+from functools import wraps
 from typing import Any
 
 import pytest
@@ -131,7 +132,8 @@ def generator_handler(webhook):
 @pytest.mark.django_db
 @pytest.mark.parametrize("handler", [coroutine_handler, asynchronous_generator_handler, generator_handler])
 def test_handler_whose_body_never_runs_has_failed(handler, caplog):
-    webhook_handler("stripe")(transaction.atomic(handler))
+    """A synchronous decorator hides what kind of function the handler is."""
+    webhook_handler("stripe")(wraps(handler)(lambda webhook: handler(webhook)))
     event = received()
     processing.process_due()
     event.refresh_from_db()

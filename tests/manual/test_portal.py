@@ -2,7 +2,6 @@
 
 import re
 
-import django
 import polib
 import pytest
 from django.contrib.auth.signals import user_logged_out
@@ -100,7 +99,6 @@ def test_site_layout_and_theme_are_used(run_example, logged_in, settings, tmp_pa
     assert re.search(r"style-src [^;]*'unsafe-inline'", response["Content-Security-Policy"])
 
 
-@pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 6.0 added nonces")
 def test_layout_can_use_nonces(run_example, logged_in, settings):
     use_nonces(settings)
     run_example("howto/portal-layout.md", "CSP.NONCE")

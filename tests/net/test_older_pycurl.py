@@ -16,7 +16,7 @@ from webhooks_app.net.transport import get_curl_problem, uses_curl
 
 def test_pycurl_without_a_required_option_is_not_used(monkeypatch):
     monkeypatch.delattr(pycurl, "ACTIVESOCKET")
-    assert "7.46 or newer" in get_curl_problem.__wrapped__()
+    assert "7.48 or newer" in get_curl_problem.__wrapped__()
 
 
 def test_older_libcurl_is_not_used_with_a_certificate_directory(monkeypatch, tmp_path):

@@ -1,6 +1,5 @@
 """Test hosts. Each is a network namespace with one TUN device, and has no link to the machine's network."""
 
-import ctypes
 import fcntl
 import os
 import struct
@@ -16,8 +15,7 @@ SOCKET_BUFFER_BYTES = 131_072
 
 _DEVICE = "test0"
 _OWN_NAMESPACE = "/proc/thread-self/ns/net"
-# These constants are from Linux's headers `sched.h` and `if_tun.h`.
-_CLONE_NEWNET = 0x40000000
+# These constants are from Linux's header `if_tun.h`.
 _TUNSETIFF = 0x400454CA
 _IFF_TUN = 0x0001
 _IFF_NO_PI = 0x1000
@@ -33,7 +31,7 @@ class Host:
     def __init__(self, address):
         self.address = address
         with _restoring_namespace():
-            _call_libc("unshare", _CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
             self._namespace = os.open(_OWN_NAMESPACE, os.O_RDONLY)
             self.device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             request = struct.pack("16sH22x", _DEVICE.encode(), _IFF_TUN | _IFF_NO_PI)
@@ -55,7 +53,7 @@ class Host:
     def entered(self):
         """Move the calling thread to this host. Its new sockets, threads and processes stay there."""
         with _restoring_namespace():
-            _call_libc("setns", self._namespace, _CLONE_NEWNET)
+            os.setns(self._namespace, os.CLONE_NEWNET)
             yield
 
     def close(self):
@@ -69,11 +67,4 @@ def _restoring_namespace():
         try:
             yield
         finally:
-            _call_libc("setns", original.fileno(), _CLONE_NEWNET)
-
-
-def _call_libc(name, *arguments):
-    """Call a function that the `os` module has only from Python 3.12 on."""
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+            os.setns(original.fileno(), os.CLONE_NEWNET)

@@ -236,8 +236,6 @@ def test_unresponsive_mail_server_times_out(
         host, port = silent.getsockname()
         smtp = "django.core.mail.backends.smtp.EmailBackend"
         settings.MAILERS = {"default": {"BACKEND": smtp, "OPTIONS": {"host": host, "port": port}}}
-        if not hasattr(mail, "mailers"):
-            settings.EMAIL_BACKEND, settings.EMAIL_HOST, settings.EMAIL_PORT = smtp, host, port
         pass_by(20, step=5)
     assert caplog.text.count("Could not send an alert by mail") == 1
 

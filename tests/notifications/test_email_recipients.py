@@ -61,8 +61,6 @@ def smtp(settings, monkeypatch):
         host, port = server.server_address
         backend = "django.core.mail.backends.smtp.EmailBackend"
         settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": {"host": host, "port": port}}}
-        if not hasattr(mail, "mailers"):
-            settings.EMAIL_BACKEND, settings.EMAIL_HOST, settings.EMAIL_PORT = backend, host, port
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield server

@@ -2,8 +2,8 @@
 
 import re
 
-import django
 import pytest
+from django.utils.csp import CSP
 from django.utils.module_loading import import_string
 
 from tests.support.api.client import ROOT as API_ROOT
@@ -40,9 +40,8 @@ def customer(client, db):
 @pytest.fixture
 def csp(settings):
     """Django's constants, in a site that requires nonces."""
-    constants = pytest.importorskip("django.utils.csp").CSP
     use_nonces(settings)
-    return constants
+    return CSP
 
 
 def test_every_template_gives_its_assets_the_nonce():
@@ -76,7 +75,6 @@ def test_portals_policy_can_have_a_nonce(csp, customer, settings, debug):
     assert customer.get("/portal/add/")[POLICY] != first[POLICY]
 
 
-@pytest.mark.skipif(django.VERSION < (6, 1), reason="Django 6.1 added nonces to the admin")
 def test_admin_works_under_the_sites_policy(csp, admin_client):
     pk = EndpointFactory().pk
     urls = ["/admin/webhooks_app/", list_url("endpoint"), page_url("endpoint", pk), settings_url(pk)]

@@ -67,7 +67,7 @@ def fits(shown: Any, real: Any) -> bool:
             and all(fits(value, real[name]) for name, value in expected.items())
         )
     if isinstance(shown, list):
-        return isinstance(real, list) and len(shown) == len(real) and all(map(fits, shown, real))
+        return isinstance(real, list) and len(shown) == len(real) and all(map(fits, shown, real, strict=True))
     if isinstance(shown, str) and "…" in shown:
         return isinstance(real, str) and fnmatchcase(real, shown.replace("…", "?*"))
     return type(shown) is type(real) and bool(shown == real)

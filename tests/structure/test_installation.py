@@ -15,7 +15,7 @@ from tests.support.sources import ROOT
 pytestmark = pytest.mark.wheel
 WHEELS = ROOT / ".tools" / "wheels"
 VERSIONS = ("1.0.0", "1.1.0", "1.2.0.dev0")
-PROJECT = '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.11"\n'
+PROJECT = '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.15"\n'
 
 
 def run(*command, cwd):

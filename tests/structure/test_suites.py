@@ -12,8 +12,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from noxfile import VERSIONS
-from scripts import newest, release_check, suites
+from scripts import release_check, suites
 from scripts import test as runner
 from scripts.results import Result, Run
 from tests.compat.releases import RELEASES
@@ -108,14 +107,6 @@ def test_release_check_treats_required_skips_as_failures(monkeypatch):
     check = ("timeit", "-n1", "-r1", "import os; assert os.environ['CI'] == 'true'")
     monkeypatch.setattr(release_check, "COMMANDS", {"part": check})
     assert release_check.main([]) == 0
-
-
-def test_newest_does_not_fall_back_to_the_oldest_python_in_ci(monkeypatch):
-    tried = []
-    monkeypatch.setenv("CI", "true")
-    monkeypatch.setattr(newest, "find_python", tried.append)
-    assert newest.main() == 1
-    assert tried == [python for python, _ in VERSIONS][:0:-1]
 
 
 def test_release_check_continues_after_a_failed_part_and_fails(monkeypatch, capfd):

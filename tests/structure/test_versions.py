@@ -1,23 +1,25 @@
-"""The classifiers, the nox sessions and the GitHub workflow name the same versions."""
+"""The metadata, the images and the workflow name the versions that the tests run on."""
 
+import re
+import sys
 import tomllib
 
-import yaml
+import django
+import pytest
 
-from noxfile import VERSIONS
 from tests.support.sources import ROOT
 
-
-def list_classified(prefix):
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
-    return {classifier.removeprefix(prefix) for classifier in classifiers if classifier.startswith(prefix)}
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PYTHON = PROJECT["requires-python"].removeprefix(">=")
 
 
 def test_classifiers_name_the_tested_versions():
-    assert list_classified("Programming Language :: Python :: ") == {python for python, _ in VERSIONS}
-    assert list_classified("Framework :: Django :: ") == {django for _, django in VERSIONS}
+    assert {
+        f"Programming Language :: Python :: {sys.version_info.major}.{sys.version_info.minor}",
+        f"Framework :: Django :: {django.VERSION[0]}.{django.VERSION[1]}",
+    } <= set(PROJECT["classifiers"])
 
 
-def test_workflow_runs_every_session():
-    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
-    assert workflow["jobs"]["matrix"]["strategy"]["matrix"]["python"] == [python for python, _ in VERSIONS]
+@pytest.mark.parametrize("path", ["Dockerfile", "docs/howto/hosting.md", ".github/workflows/ci.yml"])
+def test_images_have_the_required_python(path):
+    assert set(re.findall(r"python:?(3\.\d+)", (ROOT / path).read_text())) == {PYTHON}

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from django.http import HttpRequest, HttpResponse
+from django.utils.csp import CSP
 
 DJANGO_MIDDLEWARE = "django.middleware.csp.ContentSecurityPolicyMiddleware"
 
@@ -20,9 +21,7 @@ def content_policy(respond: Callable[[HttpRequest], HttpResponse]) -> Callable[[
 
 
 def build_nonce_settings(middleware: list[str], engine: dict[str, Any]) -> dict[str, Any]:
-    """Return the settings of a Django 6 site that allows only the scripts and styles with its nonce."""
-    from django.utils.csp import CSP
-
+    """Return the settings of a site that allows only the scripts and styles with its nonce."""
     processors = [*engine["OPTIONS"]["context_processors"], "django.template.context_processors.csp"]
     return {
         "MIDDLEWARE": [DJANGO_MIDDLEWARE if name.startswith(__name__) else name for name in middleware],

@@ -32,9 +32,6 @@ class Database:
 
     def migrate(self, target: str | None = None) -> None:
         """Migrate to a migration of the app (None: all, "zero": none)."""
-        if target not in (None, "zero", SQUASHED) and not self.list_applied():
-            # Django 5.2 finds a replaced migration only if the database has at least one of them.
-            self.walk(migrations()[0])
         call_command("migrate", APP, *([target] if target else []), database=ALIAS, verbosity=0)
 
     def list_applied(self) -> set[str]:

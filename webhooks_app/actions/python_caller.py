@@ -6,7 +6,7 @@ An actor is the caller of an operation, with a scope and permissions. See `acces
 from collections.abc import Iterator, Mapping, Set
 from contextlib import contextmanager
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from django.db.models import Model, QuerySet
@@ -20,7 +20,7 @@ from ..pipeline.emitting.emit import to_json_value
 from ..pipeline.emitting.validation import describe_ambiguous_reference, resolve_channels
 from .access.actor import operator
 
-Reference: TypeAlias = str | int | UUID | Model
+type Reference = str | int | UUID | Model
 
 # The project's own code has every permission. The audit log shows it as "system python".
 SYSTEM_ACTOR: Final = operator("system", "python")
@@ -91,7 +91,7 @@ def to_plain_filter(value: Any, path: str = "filter") -> Any:
         return to_json_value(value)
     except UnserializableValue as error:
         raise InvalidRequest([(path, str(error))]) from None
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return value
 
 

@@ -200,7 +200,7 @@ class BoundedChangeList(ChangeList):
     Otherwise, `scanned_rows` is None.
     """
 
-    model_admin: "WebhooksAdmin"
+    model_admin: WebhooksAdmin
     scanned_rows: int | None = None
     # If this is false, RecentFilters apply to all rows.
     limits_scan = True
@@ -342,7 +342,6 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
 
         A page that the action returns, such as a confirmation, is shown instead.
         """
-        # Django 6.1 adds the argument `action_location`.
         response: HttpResponse | None = super().response_action(request, queryset, *args, **kwargs)
         next_url, allowed_hosts = request.POST.get("next", ""), {request.get_host()}
         if not isinstance(response, HttpResponseRedirect) or not url_has_allowed_host_and_scheme(

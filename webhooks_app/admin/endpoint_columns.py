@@ -64,7 +64,7 @@ class EndpointColumns:
     admin_site: admin.AdminSite
 
     @admin.display(description="status")
-    def status_display(self, endpoint: "EndpointWithHealth") -> str:
+    def status_display(self, endpoint: EndpointWithHealth) -> str:
         """Return the endpoint's status, with the reason and time if it is not receiving events."""
         if endpoint.deleted_at:
             return f"deleted {texts.format_timestamp(endpoint.deleted_at)}"
@@ -119,7 +119,7 @@ class EndpointColumns:
     # --- health
 
     @admin.display(description="matching events")
-    def ever_matched(self, endpoint: "EndpointWithHealth") -> str:
+    def ever_matched(self, endpoint: EndpointWithHealth) -> str:
         """Return whether any event has ever matched the endpoint's subscriptions.
 
         Without this field, an endpoint with a misspelled event type or tenant would look healthy.
@@ -164,13 +164,13 @@ class EndpointColumns:
         return " / ".join(texts.format_timestamp(at) for at in times)
 
     @admin.display(description="progress toward automatic disabling")
-    def disable_progress(self, endpoint: "EndpointWithHealth") -> str:
+    def disable_progress(self, endpoint: EndpointWithHealth) -> str:
         """Return the progress toward disabling the endpoint automatically."""
         progress = endpoint.health.disable_progress
         return "not applicable under this policy" if progress is None else f"{progress:.0%}"
 
     @admin.display(description="success rate")
-    def success_rate(self, endpoint: "EndpointWithHealth") -> str:
+    def success_rate(self, endpoint: EndpointWithHealth) -> str:
         """Return the percentage of successful attempts and the sample size."""
         sample = endpoint.health.sample
         if sample.success_rate is None or sample.since is None:
@@ -180,7 +180,7 @@ class EndpointColumns:
         )
 
     @admin.display(description="response time")
-    def latency(self, endpoint: "EndpointWithHealth") -> str:
+    def latency(self, endpoint: EndpointWithHealth) -> str:
         """Return the smoothed response time and its percentiles."""
         percentiles = endpoint.health.sample.latency
         milliseconds_by_label = {
@@ -197,7 +197,7 @@ class EndpointColumns:
         return ", ".join(parts) or texts.EMPTY_VALUE
 
     @admin.display(description="recent errors")
-    def recent_errors(self, endpoint: "EndpointWithHealth") -> str:
+    def recent_errors(self, endpoint: EndpointWithHealth) -> str:
         """Return each recent error code with its count and latest occurrence."""
         errors = endpoint.health.sample.errors
         return texts.render_text(
@@ -207,12 +207,12 @@ class EndpointColumns:
         )
 
     @admin.display(description="concurrency limit")
-    def concurrency_limit(self, endpoint: "EndpointWithHealth") -> int:
+    def concurrency_limit(self, endpoint: EndpointWithHealth) -> int:
         """Return the endpoint's current concurrency limit."""
         return int(endpoint.health.window)  # The health API calls the concurrency limit `window`.
 
     @admin.display(description="rate limited by")
-    def limited_by(self, endpoint: "EndpointWithHealth") -> str:
+    def limited_by(self, endpoint: EndpointWithHealth) -> str:
         """Return the rate limit that is delaying deliveries."""
         label = RATE_LIMIT_LABELS.get(endpoint.health.limited_by or "", texts.EMPTY_VALUE)
         return label.format(host_setting=name_host_setting(endpoint.url))
@@ -220,7 +220,7 @@ class EndpointColumns:
     # --- deliveries
 
     @admin.display(description="sent by")
-    def node(self, endpoint: "EndpointWithHealth") -> str:
+    def node(self, endpoint: EndpointWithHealth) -> str:
         """Return the name of the worker that is currently sending to the endpoint.
 
         The name (`health.owner`) is recorded only for an endpoint that receives its events in order.
@@ -229,7 +229,7 @@ class EndpointColumns:
         return endpoint.health.owner or fallback
 
     @admin.display(description="pending deliveries")
-    def lag(self, endpoint: "EndpointWithHealth") -> str:
+    def lag(self, endpoint: EndpointWithHealth) -> str:
         """Return the number of pending deliveries and how long the oldest has been due."""
         lag = endpoint.health.lag
         overdue_text = f", due for {lag.seconds:,.0f} s" if lag.seconds else ""

@@ -6,7 +6,7 @@ from django import forms
 
 from .. import conf
 from ..db.tenancy import find_tenants, load_tenant_names
-from ..pages.endpoint_form.base import M, Values
+from ..pages.endpoint_form.base import Values
 from ..pages.endpoint_form.merging import MergingForm
 from ..pages.forms import TrimMixin
 
@@ -35,7 +35,7 @@ class TenantInput(forms.TextInput):
         return {**context, "tenants": [(each, names.get(each, "")) for each in tenant_ids]}
 
 
-class AdminMergingForm(MergingForm[M]):
+class AdminMergingForm[M](MergingForm[M]):
     """Rejects a submission without fingerprints, which would overwrite other users' changes."""
 
     def find_changes(self) -> Values:

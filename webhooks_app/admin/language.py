@@ -47,7 +47,7 @@ def use_english(site: AdminSite) -> Iterator[None]:
             # user's language prefix, because the project may have no English URLs. Activate an empty catalog,
             # which leaves text in English, and make it report the user's language.
             translation.deactivate_all()
-            trans_real.catalog().to_language = lambda: language  # type: ignore[method-assign]
+            trans_real.catalog().to_language = lambda: language  # type: ignore[assignment, method-assign, return-value]
         yield
 
 

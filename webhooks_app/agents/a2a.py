@@ -6,7 +6,7 @@ In your agent, pass the configuration requests to `answer()`, and call `notify()
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import uuid4
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
@@ -29,7 +29,7 @@ from .webhooks import delete_endpoints, filter_by_description, get_or_create_end
 
 __all__ = ["METHODS", "answer", "create", "delete", "get", "list_all", "notify"]
 
-Json: TypeAlias = Mapping[str, Any]
+type Json = Mapping[str, Any]
 
 UPDATED_EVENT_TYPE: Final = "a2a.task.updated"
 # The final update has its own type, so that the stored deliveries show which tasks have finished.

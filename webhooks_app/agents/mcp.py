@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from hashlib import sha256
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from django.db import transaction
 from django.db.models import Q
@@ -59,7 +59,7 @@ from .webhooks import delete_endpoints, filter_by_description, get_or_create_end
 
 __all__ = ["METHODS", "Refusal", "answer", "list_types", "subscribe", "terminate", "unsubscribe"]
 
-Json: TypeAlias = Mapping[str, Any]
+type Json = Mapping[str, Any]
 
 INVALID_PARAMS: Final = -32602
 NOT_FOUND: Final = -32023
@@ -162,7 +162,7 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
     }
 
 
-def _has_failed_gap_notification(actor: Actor, key: "SubscriptionKey") -> bool:
+def _has_failed_gap_notification(actor: Actor, key: SubscriptionKey) -> bool:
     """Return whether the delivery of a `gap` notification has failed since the last refresh.
 
     The client then does not know that it missed events, so the refresh response must tell it.
@@ -180,7 +180,7 @@ def _has_failed_gap_notification(actor: Actor, key: "SubscriptionKey") -> bool:
 
 
 def _get_or_create_subscription(
-    actor: Actor, key: "SubscriptionKey", *, secret: str, expires_at: datetime, cursor: str | None
+    actor: Actor, key: SubscriptionKey, *, secret: str, expires_at: datetime, cursor: str | None
 ) -> Endpoint:
     """Get or create a subscription's endpoint, update its secret and verify its URL.
 
@@ -209,7 +209,7 @@ def _get_or_create_subscription(
     return get_endpoint(actor, endpoint.public_id)
 
 
-def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: "ResumePosition") -> bool:
+def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: ResumePosition) -> bool:
     """Renew a subscription and recover the events that it missed. Return whether any were skipped."""
 
     def check_not_disabled(_: Endpoint, state: EndpointState) -> None:
@@ -308,7 +308,7 @@ class SubscriptionKey(NamedTuple):
     identity_ids: list[str] | None
 
     @classmethod
-    def from_params(cls, params: Json) -> "SubscriptionKey":
+    def from_params(cls, params: Json) -> SubscriptionKey:
         """Parse the request parameters. Raises InvalidRequest."""
         name, arguments, delivery = (params.get(each) for each in ("name", "arguments", "delivery"))
         url = delivery.get("url") if isinstance(delivery, Mapping) else None
@@ -337,7 +337,7 @@ class ResumePosition(NamedTuple):
     since: datetime | None
 
     @classmethod
-    def from_params(cls, params: Json) -> "ResumePosition":
+    def from_params(cls, params: Json) -> ResumePosition:
         """Parse the request parameters. Raises InvalidRequest."""
         cursor, max_age_ms = params.get("cursor"), params.get("maxAgeMs")
         if not isinstance(cursor, str | None):
@@ -444,7 +444,7 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
 def _echoes_challenge(body: bytes, nonce: str) -> bool:
     try:
         returned = json.loads(body)["challenge"]
-    except (ValueError, RecursionError, LookupError, TypeError):
+    except ValueError, RecursionError, LookupError, TypeError:
         return False
     return isinstance(returned, str) and hmac.compare_digest(
         returned.encode("utf-8", "replace"), nonce.encode()

@@ -140,7 +140,7 @@ class _AccountPrefix:
 def _load_arguments(scope: str, scope_id: str | None) -> routing.Arguments:
     try:
         return routing.load_url_arguments(scope, scope_id) or {}
-    except (Http404, LookupError, ValueError, ValidationError):  # The ID is not one of the project's.
+    except Http404, LookupError, ValueError, ValidationError:  # The ID is not one of the project's.
         return {}
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field, replace
 from inspect import getdoc
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.conf import settings
 from django.utils import translation
@@ -29,8 +29,6 @@ from .errors import ERROR_CATALOG
 from .exceptions import MEDIA_TYPE
 from .parsers import MEDIA_TYPE as JSON
 from .serializers.fields import Nothing, ObjectOrFalse, StrictSerializer
-
-Action = TypeVar("Action", bound=Callable[..., Any])
 
 IDEMPOTENCY_KEY_HEADER: Final = "Idempotency-Key"
 REPLAYED_HEADER: Final = "Idempotency-Replayed"
@@ -104,7 +102,7 @@ class Operation:
     shown_once: frozenset[str] = frozenset()
     staff_permissions: tuple[str, ...] = ()
 
-    def __call__(self, action: Action) -> Action:
+    def __call__[Action: Callable[..., Any]](self, action: Action) -> Action:
         """Decorate an action. Place this above `@action`, which sets the HTTP method."""
         # `@action` stores the HTTP method in `mapping`. The name of a standard action implies its method.
         http_method = next(
@@ -195,7 +193,7 @@ def _build_error_responses(*codes: str) -> dict[Any, OpenApiResponse]:
     }
 
 
-def receiver_operation(
+def receiver_operation[Action: Callable[..., Any]](
     operation_id: str,
     *,
     response: type[serializers.Serializer],

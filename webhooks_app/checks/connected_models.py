@@ -34,7 +34,7 @@ def check_connected_models(settings: conf.Settings) -> Iterator[CheckMessage]:
                 yield build_message(check_id, f"connect_model({binding.model._meta.label}): {problem}", hint)
 
 
-def _check_database(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+def _check_database(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
     try:
         alias = router.db_for_write(binding.model)
     except Exception:  # A router can depend on the current request or tenant.
@@ -47,7 +47,7 @@ def _check_database(binding: "Binding", settings: conf.Settings) -> Iterator[_Pr
         )
 
 
-def _check_paths(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+def _check_paths(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
     from .attribute_paths import PathCheck
 
     if settings.REQUIRE_TENANT and "tenant" not in binding.getters:
@@ -57,7 +57,7 @@ def _check_paths(binding: "Binding", settings: conf.Settings) -> Iterator[_Probl
             yield from PathCheck(binding, argument, path, settings).find_problems()
 
 
-def _check_serializer(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+def _check_serializer(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
     from ..connect.serializers import is_drf_serializer, list_view_names
 
     serializer = binding.declared["serializer"]
@@ -83,7 +83,7 @@ def _check_serializer(binding: "Binding", settings: conf.Settings) -> Iterator[_
             )
 
 
-def _check_auto_now(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+def _check_auto_now(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
     if binding.only_if_changed is not True or "updated" not in binding.events:
         return
     for field in binding.model._meta.concrete_fields:
@@ -97,7 +97,7 @@ def _check_auto_now(binding: "Binding", settings: conf.Settings) -> Iterator[_Pr
             )
 
 
-def _check_database_cascades(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+def _check_database_cascades(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
     if "deleted" not in binding.events:
         return
     for key in _list_cascading_keys(binding.model):
@@ -108,7 +108,7 @@ def _check_database_cascades(binding: "Binding", settings: conf.Settings) -> Ite
         )
 
 
-def _check_related_cascades(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+def _check_related_cascades(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
     """Report a key through which a related row disappears, unless the deletion of its target is detected."""
     from ..connect.relations import LinkWatch, RowWatch
 
@@ -135,9 +135,8 @@ def _check_related_cascades(binding: "Binding", settings: conf.Settings) -> Iter
 
 
 def _list_cascading_keys(model: type[models.Model]) -> list[Any]:
-    cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 added it.
     keys = [field for field in model._meta.concrete_fields if isinstance(field, models.ForeignKey)]
-    return [key for key in keys if key.remote_field.on_delete is cascade]
+    return [key for key in keys if key.remote_field.on_delete is models.DB_CASCADE]
 
 
 CHECKS = (check_connected_models,)

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 from uuid import UUID
 
 from django.core.validators import MaxLengthValidator, validate_slug, validate_unicode_slug
@@ -12,7 +12,7 @@ from django.db import models
 from django.db.models.query_utils import DeferredAttribute
 from django.utils import timezone
 
-ModelField: TypeAlias = "models.Field[Any, Any]"
+type ModelField = models.Field[Any, Any]
 
 # These two exceed every limit on an argument of `emit()`.
 _UNLIMITED_LENGTH: Final = 1_000

@@ -116,7 +116,7 @@ def check_renamed_redactions(settings: conf.Settings) -> Iterator[CheckMessage]:
             yield build_message("W006", f'WEBHOOKS["REDACT"]: {text}.', hint)
 
 
-def _find_unredacted_renames(definition: "EventType", redactions: Redactions) -> Iterator[str]:
+def _find_unredacted_renames(definition: EventType, redactions: Redactions) -> Iterator[str]:
     paths = list_redacted_paths(redactions, definition.name)
     current_fields = definition.select_fields(paths)
     for version, schema in definition.previous_schemas.items():
@@ -128,7 +128,7 @@ def _find_unredacted_renames(definition: "EventType", redactions: Redactions) ->
                 yield f"{name} has the field {path}, but the current one does not"
 
 
-def _covers_added_fields(definition: "EventType", old_schema: "Schema", redacted: set[str]) -> bool:
+def _covers_added_fields(definition: EventType, old_schema: Schema, redacted: set[str]) -> bool:
     """Return whether no redacted field can have a new name without a rule."""
     from ..core.schemas.paths import contains_path, iter_paths
     from ..core.schemas.refs import normalize
@@ -139,7 +139,7 @@ def _covers_added_fields(definition: "EventType", old_schema: "Schema", redacted
     return is_complete and all(is_covered(path, redacted) or contains_path(old, path) for path in paths)
 
 
-def _find_unredacted_successors(retired: "EventType", redactions: Redactions) -> Iterator[str]:
+def _find_unredacted_successors(retired: EventType, redactions: Redactions) -> Iterator[str]:
     """Yield a message for each redacted field that no likely successor of a retired type redacts."""
     from ..event_types import list_active_types
 

@@ -39,7 +39,7 @@ class Attributes:
     """
 
     values: Mapping[str, Any] = field(default_factory=dict)
-    related: Mapping[str, "LoadedObject"] = field(default_factory=dict)
+    related: Mapping[str, LoadedObject] = field(default_factory=dict)
     names: frozenset[str] | None = None
     state: Mapping[str, Any] = field(default_factory=dict)
     keys: Mapping[Any, Any] = field(default_factory=dict)

@@ -2,9 +2,8 @@
 
 from collections.abc import Callable, Mapping
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-T = TypeVar("T")
 Variables = Mapping[ContextVar[Any], Any]
 
 _UNSET: Final = object()
@@ -15,7 +14,7 @@ def capture_variables() -> Variables:
     return {key: value for key, value in copy_context().items() if not key.name.startswith("webhooks_")}
 
 
-def run_with_variables(variables: Variables, function: Callable[[], T]) -> T:
+def run_with_variables[T](variables: Variables, function: Callable[[], T]) -> T:
     """Call `function` in a context that has only `variables`."""
     context = Context()
     for key, value in variables.items():

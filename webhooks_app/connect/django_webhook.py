@@ -111,7 +111,7 @@ def _get_configured_serializer(model: type[Model], old_settings: Mapping[str, An
 def _get_model(model: str | type[Model]) -> type[Model]:
     try:
         return apps.get_model(model) if isinstance(model, str) else model
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise ConfigurationError(f'{model!r} is not an installed model such as "shop.Order".') from None
 
 

@@ -7,7 +7,7 @@ Each value is therefore paired with a callback. The value is valid while the cal
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from django.db import connections
@@ -15,7 +15,6 @@ from django.db import connections
 from ..db.broken_transactions import count_watched_blocks, is_broken
 from .internals import transactions
 
-T = TypeVar("T")
 # The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
 _simulated: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
 
@@ -37,7 +36,7 @@ class _Marker:
 
 
 @dataclass(slots=True)
-class _State(Generic[T]):
+class _State[T]:
     """The values of one transaction. `block` is the result of `_identify_outermost_block()`."""
 
     block: object
@@ -71,7 +70,7 @@ class _State(Generic[T]):
         return entries
 
 
-class TransactionHistory(Generic[T]):
+class TransactionHistory[T]:
     """A list of values for each key, local to the current transaction of a database connection."""
 
     def __init__(self) -> None:

@@ -183,8 +183,7 @@ def watch_set_null(model: type[Model], register: Callable[[list[Watch]], None]) 
         lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)
 
 
-def is_updated_by_deletion(field: Any) -> TypeGuard["ForeignKey[Any, Any]"]:
+def is_updated_by_deletion(field: Any) -> TypeGuard[ForeignKey[Any, Any]]:
     """Return whether `field` is a foreign key that gets another value when its object is deleted."""
-    database_cascade = getattr(models, "DB_CASCADE", None)  # Django 6.1 has added it.
-    without_update = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING, database_cascade)
+    without_update = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING, models.DB_CASCADE)
     return isinstance(field, ForeignKey) and field.remote_field.on_delete not in without_update

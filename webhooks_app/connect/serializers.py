@@ -172,7 +172,7 @@ def _call_with_request(function: Callable[[dict[str, Any]], Any], context: Mappi
     """
     try:
         return function({**build_default_context(), **context})
-    except (DatabaseError, InterfaceError, conf.InvalidSetting):
+    except DatabaseError, InterfaceError, conf.InvalidSetting:
         raise
     except Exception:
         if "request" not in context:

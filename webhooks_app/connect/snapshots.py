@@ -67,13 +67,13 @@ class Snapshot:
     draft: Draft | None = None
     tenant: str | None = None
     stored_data: Any = None
-    with_deleted_object: "Snapshot | None" = None
+    with_deleted_object: Snapshot | None = None
     awaits_object: bool = False
     has_waiting_change: bool = False
     passwords: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
     @property
-    def last_included(self) -> "Snapshot":
+    def last_included(self) -> Snapshot:
         """The state that receivers have."""
         return self.with_deleted_object or self
 
@@ -257,7 +257,7 @@ def _is_rejected(snapshot: Snapshot) -> bool:
 def _may_be_subscribed(draft: Draft, event_types: Collection[str], using: str) -> bool:
     try:
         return is_draft_subscribed(draft, event_types)
-    except (DatabaseError, InterfaceError):
+    except DatabaseError, InterfaceError:
         if using == current().DATABASE:
             raise
         return True  # An outage of the app's database must not stop saves in another database.

@@ -9,15 +9,12 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
-from typing import ParamSpec, Self, TypeVar
+from typing import Self
 
 from django.db.models import Model
 
 from ..event_types.connections import connections
 from ..exceptions import ConfigurationError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -30,7 +27,7 @@ class _Block:
 _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("webhooks_suppressing_blocks", default=())
 
 
-def suppress_model_events(*models: type[Model]) -> "_Suppression":
+def suppress_model_events(*models: type[Model]) -> _Suppression:
     """Emit no model events for the writes in a block, as if they were made with `QuerySet.update()`.
 
     This affects only the current thread or task. The result is also a decorator for ordinary functions.
@@ -56,7 +53,7 @@ class _Suppression(ExitStack):
         self.enter_context(_suppress(self._models))
         return self
 
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         if iscoroutinefunction(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
             raise ConfigurationError(
                 "suppress_model_events() cannot decorate a coroutine or a generator. "

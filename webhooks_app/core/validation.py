@@ -17,7 +17,7 @@ class InvalidValue(ValueError):
         nearest: The closest valid value, if there is one.
     """
 
-    def __init__(self, path: str, message: "str | Promise", *, nearest: object = None) -> None:
+    def __init__(self, path: str, message: str | Promise, *, nearest: object = None) -> None:
         super().__init__(path, message)
         self.path = path
         # A project's destination can pass a lazy translation.

@@ -206,7 +206,7 @@ class BatchCursor:
                 self._session.run(b";\n".join(statements), [result for _, _, result in queue])
 
 
-def _get_session(connection: Any) -> "_Session":
+def _get_session(connection: Any) -> _Session:
     if connection.connection is None:
         connection.ensure_connection()
     session: _Session | None = getattr(connection, "webhooks_session", None)

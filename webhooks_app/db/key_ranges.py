@@ -3,11 +3,9 @@
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from django.db.models import QuerySet
-
-T = TypeVar("T")
 
 # The number of primary keys that one query covers. The range grows by GROWTH_FACTOR while few rows match.
 INITIAL_RANGE_SIZE = 4_096
@@ -17,14 +15,14 @@ SCAN_TIMEOUT_SECONDS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class ScanResult(Generic[T]):
+class ScanResult[T]:
     """Rows in key order, and the key up to which the scan is complete."""
 
     rows: Sequence[T]
     cursor: int
 
 
-def scan_key_ranges(
+def scan_key_ranges[T](
     read: Callable[[int, int, int], Sequence[T]],
     key: Callable[[T], int],
     *,

@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from django.db import DatabaseError, InterfaceError, InternalError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -28,10 +28,9 @@ from .mysql.session import copy_with_timeouts, short_transaction
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-T = TypeVar("T")
 # A function that returns the result of a queued query. Calling it sends all queued statements in one round
 # trip.
-Deferred: TypeAlias = Callable[[], T]
+type Deferred[T] = Callable[[], T]
 
 # These are SQLSTATE codes, from Appendix A of the PostgreSQL manual.
 _LOCK_NOT_AVAILABLE = "55P03"
@@ -198,7 +197,7 @@ def fetch_rows(alias: str, statement: str, params: Params = ()) -> list[Any]:
         return list(tx.query(statement, params))
 
 
-def run_transaction(
+def run_transaction[T](
     alias: str,
     work: Callable[[Tx], T],
     *,
@@ -235,7 +234,7 @@ def run_transaction(
     return run(skip_locked=had_lock_timeout)
 
 
-def _run_once(
+def _run_once[T](
     alias: str,
     work: Callable[[Tx], T],
     *,

@@ -2,15 +2,13 @@
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ..core.batches import Membership
 from ..core.formats import Content
 from ..core.states import AttemptResult
 from ..db.pooling import release_connections
 from ..net.request import Request
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,10 +31,10 @@ class BlockingCall:
 # A generator that yields HTTP requests or blocking calls and receives their results, without doing I/O
 # itself. An event loop can run thousands of these generators in one thread. `run_steps()` runs a single
 # generator in the calling thread.
-Steps: TypeAlias = Generator[Request | BlockingCall, Any, T]
+type Steps[T] = Generator[Request | BlockingCall, Any, T]
 
 
-def run_steps(steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
+def run_steps[T](steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
     """Run a generator to completion with a blocking transport, and return its result."""
     try:
         step = next(steps)

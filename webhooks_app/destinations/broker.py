@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Final, Protocol
 from urllib.parse import parse_qsl, unquote
 from weakref import WeakSet
 
@@ -194,9 +194,6 @@ class Connection(Protocol):
         """Close the connection immediately, without a closing handshake."""
 
 
-C = TypeVar("C", bound=Connection)
-
-
 def _get_group_key(place: Place) -> Hashable:
     """Return what must be equal for a connection to be reused.
 
@@ -206,7 +203,7 @@ def _get_group_key(place: Place) -> Hashable:
     return place.name, place.target, place.login, place.certificates
 
 
-class _IdleConnections(Generic[C]):
+class _IdleConnections[C: Connection]:
     """The connections that a pool holds in one process."""
 
     def __init__(self) -> None:
@@ -225,7 +222,7 @@ class _IdleConnections(Generic[C]):
         return expired
 
 
-class Connections(Generic[C]):
+class Connections[C: Connection]:
     """A pool of idle connections, grouped by `Place.name`. A connection is used by one thread at a time."""
 
     # A connection that has been idle for this many seconds is closed instead of reused.

@@ -126,11 +126,11 @@ class EndpointConfig:
         """Return the payload format that was in effect when a delivery was created (Unix time)."""
         return _find_format_options(self.format_history, created_at)
 
-    def with_max_timeout(self, seconds: float) -> "EndpointConfig":
+    def with_max_timeout(self, seconds: float) -> EndpointConfig:
         """Return a copy whose timeouts do not exceed `seconds`."""
         return replace(self, policy=self.policy.with_max_timeout(seconds))
 
-    def with_invalid_keys(self) -> "EndpointConfig":
+    def with_invalid_keys(self) -> EndpointConfig:
         """Return a copy with random signing keys, to test that the receiver rejects invalid signatures."""
         keys = (
             replace(key.signing, key=KEY_CLASSES[key_type].from_random_bytes(os.urandom(RANDOM_BYTES)))
@@ -253,9 +253,9 @@ def _build_config(endpoint: _AnyEndpoint, secrets: list[_SecretRow]) -> Endpoint
             url = decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
             credentials["secret_url"] = request_confirmation(url)
             secret_values += find_url_tokens(url)
-    except (EncryptionError, SecretError, SigningError):
+    except EncryptionError, SecretError, SigningError:
         error_code = "secret_unavailable"
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         error_code = "invalid_url"  # Malformed stored JSON must affect only this endpoint.
     batch = read_batch_options(endpoint.batch) if endpoint.url.startswith("http") else None
     format_history = tuple(_parse_format_history(endpoint))
@@ -382,7 +382,7 @@ def _decrypt_keys(endpoint: _AnyEndpoint, secrets: list[_SecretRow]) -> Iterator
     for index, secret in enumerate(secrets):
         try:
             yield _decrypt_key(endpoint, secret)
-        except (EncryptionError, SecretError, SigningError):
+        except EncryptionError, SecretError, SigningError:
             if index == 0:
                 raise
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import lru_cache
 from ipaddress import ip_address
 from time import monotonic
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ..core.addresses.ssrf import MAX_HOST_LENGTH, Refused, Target
 from ..core.errors.brokers import NODE_ADDRESS, NODE_PORT
@@ -24,8 +24,6 @@ from .broker import Broker, Place
 MAX_DISCOVERED_NODES: Final = 32
 # These errors cause no failover, because every node of a cluster would report them.
 _CONFIGURATION_ERRORS: Final = frozenset({"unauthorized", "target_missing"})
-
-T = TypeVar("T")
 
 
 class Node(NamedTuple):
@@ -74,7 +72,7 @@ class Cluster:
         if node in self:
             self._failed_at[node] = monotonic()
 
-    def run(self, broker: Broker, budget: Budget, operation: Callable[[Node], T]) -> T:
+    def run[T](self, broker: Broker, budget: Budget, operation: Callable[[Node], T]) -> T:
         """Call `operation` with one node after another until it succeeds, and return its result.
 
         If all nodes fail, this method raises the most useful of their errors. The first choice is an

@@ -5,7 +5,7 @@ import threading
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from time import monotonic
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from django.db import connections
 
@@ -17,8 +17,6 @@ from ..runtime.cache import Lookup, SharedLookups, TooManyLookups
 
 logger = logging.getLogger("webhooks_app.destinations")
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 # How long a delivery waits for a credential. A worker's lease on a delivery lasts for the request timeout
 # plus a margin. This wait must stay well below that margin, or the lease could expire and another worker
@@ -63,7 +61,7 @@ class _Failure:
     service_code: str = ""
 
 
-class CredentialCache(Generic[K, V]):
+class CredentialCache[K: Hashable, V]:
     """A per-process cache in which concurrent requests for one key share one call to `fetch`.
 
     Each call runs in its own thread, so that a delivery can stop waiting for a hung service before the

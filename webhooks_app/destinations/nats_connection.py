@@ -9,7 +9,7 @@ import re
 import weakref
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from nats import errors
 from nats.aio.msg import Msg
@@ -43,8 +43,6 @@ _FAILURES_BY_CLASS: Final[Mapping[type[Exception], Failure]] = {
 }
 # A protocol error has no code, so the first words of an unknown one are shown instead.
 _FIRST_WORDS: Final = re.compile(r"[a-z]+\b(?: [a-z]+\b){0,2}")
-
-T = TypeVar("T")
 
 
 class Inbox:
@@ -103,7 +101,7 @@ class Connection:
                 self.close()
                 raise
 
-    def run(self, coroutine: Coroutine[Any, Any, T], budget: Budget) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], budget: Budget) -> T:
         """Run a coroutine that uses `client` within the budget, and return its result."""
         try:
             return self._loop.run(coroutine, budget)

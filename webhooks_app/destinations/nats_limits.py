@@ -65,7 +65,7 @@ class LimitedClient(Client):
         """Ignore a message's malformed headers. Otherwise, no later message of its stream could be read."""
         try:
             return await super()._process_headers(headers)
-        except (IndexError, UnicodeDecodeError):
+        except IndexError, UnicodeDecodeError:
             return None
 
     def _parse_header_lines(self, raw: bytes) -> dict[str, str]:  # type: ignore[override]

@@ -143,5 +143,5 @@ def _parse_ack(reply: Msg) -> AttemptResult:
         if error := ack.get("error"):
             return refused(*ERRORS.classify(int(error.get("err_code") or error["code"])))
         return stored({"stream": sanitize_name(ack["stream"]), "sequence": int(ack["seq"])})
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except ValueError, TypeError, LookupError, AttributeError:
         return refused("invalid_response", "acknowledgement")

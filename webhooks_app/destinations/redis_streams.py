@@ -140,7 +140,7 @@ class RedisConnection(Connection):
             self.send_commands([("CLUSTER", "SLOTS")])
             router.add_nodes(self.read_reply(), self.node)
             is_open = True
-        except (TooMuchData, ConnectionError):  # Some proxies disconnect after an unknown command.
+        except TooMuchData, ConnectionError:  # Some proxies disconnect after an unknown command.
             is_open = False
         self._budget.bytes_left = bytes_left  # The list of nodes does not count toward the batch's limit.
         if not is_open:

@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from ..conf import current
 from ..core.extensions import ExtensionError
@@ -17,7 +16,6 @@ from .extensions import fail, load_schemes
 from .key_service import ServiceKey
 from .lookups import CredentialError
 
-T = TypeVar("T")
 # How long signing can wait for a free thread. A worker's lease on a delivery lasts for the request timeout
 # plus a margin. This wait must stay well below that margin, or the lease could expire and another worker
 # could send the delivery again.
@@ -37,7 +35,7 @@ def uses_key_service(config: EndpointConfig) -> bool:
     )
 
 
-def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
+def sign_in_thread[T](config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
     """Call `sign` outside the worker's loop, where a slow key service would delay every endpoint.
 
     Raises OutOfResources if no thread becomes free in time. The delivery is then released without an attempt.

@@ -3,7 +3,7 @@
 import math
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, TypeAlias
+from typing import Any
 
 from ..runtime.cache import ExpiringCache
 from .connections import Connection, connections, find_connections
@@ -11,7 +11,7 @@ from .definition import EventType
 from .sources import is_same_or_subclass
 
 # The registered types by name.
-Types: TypeAlias = Mapping[str, EventType]
+type Types = Mapping[str, EventType]
 
 _class_fields: ExpiringCache[Any, frozenset[str]] = ExpiringCache(max_entries=1_000)
 

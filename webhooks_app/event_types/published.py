@@ -60,7 +60,7 @@ class PublishedType(EventType):
         return json.loads(apply_rules(encode_unchecked(example), self.rules, lambda _: _EXAMPLE_HASH))
 
     @cached_property
-    def previous_versions(self) -> dict[int, "PublishedType"]:
+    def previous_versions(self) -> dict[int, PublishedType]:
         """The type as it is sent in each earlier version that has a schema."""
         return {
             version: replace(

@@ -6,7 +6,7 @@ import re
 import typing
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol
 
 from django.utils.functional import Promise
 
@@ -16,7 +16,7 @@ from ..core.schemas.refs import UNIONS, UnresolvedReference, inline_single_uses,
 from ..exceptions import ConfigurationError
 from .annotations import build_dataclass_schema
 
-Schema: TypeAlias = Mapping[str, Any]
+type Schema = Mapping[str, Any]
 
 # Matches a reference that is a URI, as opposed to a fragment such as "#/$defs/Line".
 _URI_REFERENCE: Final = re.compile(r'"\$(?:ref|dynamicRef)": "[^#]')
@@ -61,7 +61,7 @@ def build_schema(name: str, source: Any, *, exact_formats: bool = False) -> Sche
         raise ConfigurationError(
             f"the schema of {name} refers to {error}, which it does not contain; put it into $defs"
         ) from None
-    except (AttributeError, ImportError, TypeError, ValueError):
+    except AttributeError, ImportError, TypeError, ValueError:
         # Compiling raises a clearer error for a malformed schema or a missing package.
         compile_schema(name, schema)
         raise

@@ -145,7 +145,7 @@ class _OutputSchema(AutoSchema):
             hint = get_type_hints(method)["return"]
             if not (is_serializer(hint) or is_field(hint) or isinstance(hint, dict)):
                 resolve_type_hint(hint)
-        except (KeyError, NameError, UnableToProceedError):
+        except KeyError, NameError, UnableToProceedError:
             return {}
         schema = super()._map_response_type_hint(method)
         if _contains_mixed_tuple(hint):

@@ -35,7 +35,7 @@ def _translate(event_type: EventType, language: str | None) -> EventType:
 def _copy_texts(schema: Any, translated: Any) -> Any:
     """Return `schema` with the titles and descriptions that `translated` has in the same places."""
     if isinstance(schema, list) and isinstance(translated, list) and len(schema) == len(translated):
-        return list(map(_copy_texts, schema, translated))
+        return list(map(_copy_texts, schema, translated, strict=True))
     if not isinstance(schema, Mapping) or not isinstance(translated, Mapping):
         return schema
     result = {key: _copy_texts(value, translated.get(key)) for key, value in schema.items()}

@@ -90,7 +90,7 @@ def _suggest_verbatim(heading: str, name: str, value: object) -> str:
     """Return the end of an error message if the option --verbatim would import the value."""
     try:
         cells.VERBATIM_PARSERS[_PARSERS[name]](value)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return ""
     column = re.sub(r"\W", "_", heading)
     return f" (if the value is correct, pass --verbatim {column})"

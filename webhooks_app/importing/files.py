@@ -101,7 +101,7 @@ def _decode(content: bytes, encoding: str | None) -> str:
     try:
         # Remove the byte order mark, and the end-of-file character that some Windows programs append.
         text = content.decode(encoding).lstrip("\ufeff").rstrip("\x1a")
-    except (UnicodeError, LookupError):
+    except UnicodeError, LookupError:
         if has_mark:
             raise SourceError("The file mixes encodings, or is truncated. Export it again.") from None
         raise SourceError(

@@ -30,5 +30,5 @@ class Record:
     errors: list[str] = field(default_factory=list)
     incomplete_reasons: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    load_details: Callable[["Record"], None] | None = None
+    load_details: Callable[[Record], None] | None = None
     has_unordered_lists: bool = False

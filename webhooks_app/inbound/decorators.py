@@ -243,7 +243,7 @@ def _await_if_needed(result: Any) -> Any:
 def _parse_body(body: bytes) -> Any:
     try:
         return json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise VerificationError("invalid_body", "the body is not valid JSON") from None
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..core.proofs.verification import Received
 
 
-def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
+def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> Received:
     """Verify that a request was signed with one of the keys in the last five minutes.
 
     Return a `Received` object that describes the verified request.

@@ -73,7 +73,7 @@ receive.login_required = False  # type: ignore[attr-defined]
 receive._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
 
 
-def _find_provider(provider_name: str, tenant: str | None) -> tuple[ProviderAccount, "Provider"]:
+def _find_provider(provider_name: str, tenant: str | None) -> tuple[ProviderAccount, Provider]:
     from .accounts import UnusableScheme, find_account, get_provider
 
     reason = "INBOUND_SECRETS has no such account"
@@ -88,7 +88,7 @@ def _find_provider(provider_name: str, tenant: str | None) -> tuple[ProviderAcco
     raise _ErrorResponse(404, "unknown_provider", detail, reason=reason, context=context)
 
 
-def _build_request(request: HttpRequest, backend: "Provider", tenant: str | None) -> "InboundRequest":
+def _build_request(request: HttpRequest, backend: Provider, tenant: str | None) -> InboundRequest:
     from .providers import InboundRequest
 
     limit = _get_body_limit(backend.max_body_bytes)
@@ -116,7 +116,7 @@ def _build_request(request: HttpRequest, backend: "Provider", tenant: str | None
 
 
 def _respond(
-    provider_name: str, backend: "Provider", account: ProviderAccount, request: "InboundRequest"
+    provider_name: str, backend: Provider, account: ProviderAccount, request: InboundRequest
 ) -> HttpResponse:
     from .accounts import verify_request
     from .last_requests import record_acceptance

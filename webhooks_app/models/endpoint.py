@@ -39,7 +39,7 @@ class Endpoint(TolerantJsonModel):
     }
 
     # The reverse relation of `EndpointState.endpoint`, which type checkers do not find without a plugin.
-    state: "EndpointState"
+    state: EndpointState
     # The display name of the tenant or partner, set by `tenancy.attach_owner_names`.
     owner_name = ""
     # Whether another endpoint in the same list would have the same name, set by `mark_namesakes`.

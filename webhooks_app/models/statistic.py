@@ -8,12 +8,12 @@ from django.db.models import Case, F, Sum, When
 
 
 class _AttemptManager(models.Manager["Statistic"]):
-    def get_queryset(self) -> models.QuerySet["Statistic"]:
+    def get_queryset(self) -> models.QuerySet[Statistic]:
         return super().get_queryset().exclude(endpoint_id__lt=0)
 
 
 class _LatencyManager(models.Manager["Statistic"]):
-    def get_queryset(self) -> models.QuerySet["Statistic"]:
+    def get_queryset(self) -> models.QuerySet[Statistic]:
         return super().get_queryset().filter(endpoint_id__lt=0)
 
 

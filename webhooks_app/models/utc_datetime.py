@@ -6,7 +6,7 @@ from typing import Any
 from django.db import models
 
 
-class UTCDateTimeField(models.DateTimeField):  # type: ignore[type-arg]
+class UTCDateTimeField(models.DateTimeField):
     """A DateTimeField that MySQL stores in UTC, even if the database has a TIME_ZONE option."""
 
     def deconstruct(self) -> Any:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
 from time import clock_gettime, monotonic, pthread_getcpuclockid
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import finalize
 
 import pycurl
@@ -57,7 +57,7 @@ UPLOAD_BYTES_PER_EVENT: Final = 4_096
 
 
 # The transfer that opened a socket, the value of `Transfer.serial` at that time, and the socket's host.
-SocketOrigin: TypeAlias = tuple[Transfer, int, HostState]
+type SocketOrigin = tuple[Transfer, int, HostState]
 # Before 7.49.1, pycurl cannot call the close-socket callback once the handle that opened the socket is idle
 # or closed, so the socket would leak. With those versions, the callback is not set and libcurl closes sockets
 # itself. A host's connection count can then be too high. The only effect is that the DNS lookup is delayed
@@ -328,7 +328,7 @@ class Loop:
             return
         try:
             transfer.configure_handle()
-        except (pycurl.error, ValueError):  # An invalid request must not stop the loop.
+        except pycurl.error, ValueError:  # An invalid request must not stop the loop.
             self._leave_group(transfer)
             self._fail(transfer, Failure("invalid_url", "refused_by_libcurl"))
             return

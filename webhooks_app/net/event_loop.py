@@ -9,15 +9,13 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .sockets import MAX_READ_BYTES, Budget, DeadlineExceeded, GuardedSocket, Selector
 from .tls import GuardedTLSSocket
 
 # Tasks are canceled repeatedly, because a task can suppress its cancellation or start another task.
 _MAX_CANCEL_ROUNDS: Final = 20
-
-T = TypeVar("T")
 
 
 class GuardedLoop(asyncio.SelectorEventLoop):
@@ -54,7 +52,7 @@ class GuardedLoop(asyncio.SelectorEventLoop):
         transport.set_protocol(protocol)
         return transport
 
-    def run(self, coroutine: Coroutine[Any, Any, T], budget: Budget) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], budget: Budget) -> T:
         """Run a coroutine until it returns, the connection fails or the budget is used up."""
         self.stream.budget, budget.peer = budget, self.stream.peer
         task = self.create_task(coroutine)

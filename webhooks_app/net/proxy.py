@@ -194,7 +194,7 @@ def _resolve_trusted_host(host: str, until: float) -> tuple[str, ...]:
 def _look_up(host: str, lookup: Lookup[tuple[str, ...]]) -> None:
     try:
         records = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         lookup.finish(())
     else:
         lookup.finish(tuple(str(address[0]) for *_, address in records), cache_seconds=_ADDRESS_CACHE_SECONDS)

@@ -138,7 +138,7 @@ class Resolver:
         self,
         host: str,
         lookup: Lookup[LookupResult],
-        result: "pycares.AddrInfoResult | None",
+        result: pycares.AddrInfoResult | None,
         error: int | None,
     ) -> None:
         lookup_result = _parse_result(result, error)
@@ -152,14 +152,14 @@ class Resolver:
         with suppress(InvalidStateError):
             lookup.finish(lookup_result)
 
-    def _remember_addresses(self, host: str, result: "pycares.AddrInfoResult") -> None:
+    def _remember_addresses(self, host: str, result: pycares.AddrInfoResult) -> None:
         # An address is valid only for as long as the aliases that lead to it.
         max_ttl = min([MAX_KNOWN_SECONDS, *(alias.ttl for alias in result.cnames)])
         now = monotonic()
         ends = {node.addr[0].decode(): now + min(node.ttl, max_ttl) for node in result.nodes[:MAX_ADDRESSES]}
         self._known.set(host, ends, max(ends.values(), default=now) - now)
 
-    def _get_channel(self) -> "pycares.Channel":
+    def _get_channel(self) -> pycares.Channel:
         import pycares
 
         if self._channel is not None and monotonic() < self._switch_at:
@@ -197,7 +197,7 @@ def _has_ipv4(addresses: Iterable[str]) -> bool:
     return any(":" not in address for address in addresses)
 
 
-def _parse_result(result: "pycares.AddrInfoResult | None", error: int | None) -> LookupResult:
+def _parse_result(result: pycares.AddrInfoResult | None, error: int | None) -> LookupResult:
     import pycares
 
     if result is None:

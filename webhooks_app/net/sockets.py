@@ -38,7 +38,7 @@ class TooMuchData(Exception):
 # Each read, line or chunk uses at least this much of the byte limit, even if it is smaller. This limits the
 # CPU time that a response made of many tiny pieces can use.
 MIN_CHARGE_BYTES = 128
-# The maximum size of one read. Since Python 3.14, a buffered reader asks for 128 kB, so that reading the
+# The maximum size of one read. A buffered reader asks for 128 kB, so that reading the
 # headers could use up the budget on the body behind them.
 MAX_READ_BYTES = 16_384
 # A timeout of 0 would make the socket non-blocking.

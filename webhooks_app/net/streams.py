@@ -80,7 +80,7 @@ def connect(
     started = monotonic()
     try:
         return _connect(target, budget, addresses, is_encrypted=is_encrypted, certificates=certificates)
-    except (OSError, guard.ResolutionError):
+    except OSError, guard.ResolutionError:
         deadline = budget.started + budget.total_timeout
         if monotonic() < deadline or deadline - started >= budget.total_timeout / 2:
             raise

@@ -124,7 +124,7 @@ class Transfer:
     )
 
     def __init__(
-        self, on_headers: "Callable[[Transfer], None]", proxy: Proxy | None, clock: InterruptionClock
+        self, on_headers: Callable[[Transfer], None], proxy: Proxy | None, clock: InterruptionClock
     ) -> None:
         self.handle, self.serial, self.is_added = pycurl.Curl(), 0, False
         self.on_headers, self.proxy = on_headers, proxy

@@ -51,7 +51,7 @@ def get_curl_problem() -> str:
         return f"libcurl uses {tls_library or 'no TLS library'}, and must use OpenSSL"
     # A project can have an older pycurl than this package's extra requires, for example for Celery's SQS
     # transport.
-    return "" if hasattr(pycurl, "ACTIVESOCKET") else "pycurl is too old; install version 7.46 or newer"
+    return "" if hasattr(pycurl, "ACTIVESOCKET") else "pycurl is too old; install version 7.48 or newer"
 
 
 def uses_curl(options: NetOptions) -> bool:
@@ -84,7 +84,7 @@ def build_transport(options: NetOptions) -> Transport:
     return HttpTransport(options)
 
 
-def build_loop(options: NetOptions) -> "Loop | None":
+def build_loop(options: NetOptions) -> Loop | None:
     """Return an event loop for concurrent requests, or None if the `requests` transport is in use."""
     if not uses_curl(options):
         return None

@@ -33,7 +33,7 @@ class _Watchdog:
         self._users: WeakSet[object] = WeakSet()
         self._thread: threading.Thread | None = None
 
-    def add(self, user: object, loop: "Loop | None" = None) -> None:
+    def add(self, user: object, loop: Loop | None = None) -> None:
         with self._lock:
             self._users.add(user)
             if loop is not None:
@@ -75,7 +75,7 @@ class _Watchdog:
 _watchdog = PerProcess(_Watchdog)
 
 
-def watch_loop(loop: "Loop") -> None:
+def watch_loop(loop: Loop) -> None:
     """Monitor a loop until the loop is garbage collected."""
     _watchdog.get().add(loop, loop=loop)
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import wraps
-from typing import Final, NamedTuple, ParamSpec
+from typing import Final, NamedTuple
 
 from django.conf import settings
 from django.utils.translation import gettext
@@ -20,7 +20,6 @@ from ..ops.health import EndpointStatus, get_account_status
 from ..ops.undelivered.account import Account
 from .deliveries import HOLD_MESSAGES, get_hold_reason
 
-P = ParamSpec("P")
 _HEALTHY_STATUSES: Final = {EndpointStatus.WORKING, EndpointStatus.NEW}
 
 
@@ -74,7 +73,7 @@ def list_obstacles(account: Account, owner_reason: str | None = None) -> list[st
     return list(dict.fromkeys(filter(None, reasons)))
 
 
-def explain_tenancy_errors(explain: Callable[P, str]) -> Callable[P, str]:
+def explain_tenancy_errors[**P](explain: Callable[P, str]) -> Callable[P, str]:
     """Decorate a function that explains an obstacle, so that it reports a failing TENANCY class as one."""
 
     @wraps(explain)

@@ -226,7 +226,7 @@ class RequestDisplay:
                 candidates.append(valid_example)
         try:
             contents = [render_test_content(self._config, attempt, data) for data in candidates]
-        except (ExtensionError, ValueError):
+        except ExtensionError, ValueError:
             return None
         return max(contents, key=lambda content: _has_digest(content, attempt), default=None)
 
@@ -254,7 +254,7 @@ class RequestDisplay:
             if config.secret_scope is not None:
                 config = run_steps(resolve_config(config, message.timestamp), https.transport().post)
             signatures = signing.sign_message(config, message)
-        except (CredentialError, ExtensionError, OutOfResources, SigningError):
+        except CredentialError, ExtensionError, OutOfResources, SigningError:
             return ""
         # The signatures of a custom scheme are never shown, because they can contain the secret itself.
         # `serialize_signatures()` replaces them with "…".
@@ -382,6 +382,6 @@ def _render_content(config: EndpointConfig, delivery: Delivery, payload: Payload
         return None
     try:
         content = payload.content(config.format_options_at(delivery.created_at.timestamp()))
-    except (ExtensionError, ValueError):
+    except ExtensionError, ValueError:
         return None
     return add_attributes(content, json.loads(delivery.dead_letter)) if delivery.dead_letter else content

@@ -119,7 +119,7 @@ def _indent_body(body: bytes) -> str | bytes:
         return body
     try:
         return _format_json(loads_exact(body))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return body
 
 
@@ -137,7 +137,7 @@ def extract_error_message(body: bytes | memoryview | None) -> str:
     """Extract a short error message from a response body. Return "" for HTML or long text."""
     try:
         value = json.loads(bytes(body or b"null"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = bytes(body or b"").decode("utf-8", "replace").strip()
     # Look up to two levels deep, as in {"error": {"message": "..."}}.
     for _ in range(2):

@@ -30,7 +30,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import chain
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from ..core.batches import Membership
@@ -125,7 +125,7 @@ class FailedDelivery:
     @classmethod
     def from_claimed(
         cls, delivery: ClaimedDelivery, state: str, error: str, attempts: int | None = None
-    ) -> "FailedDelivery":
+    ) -> FailedDelivery:
         """Build an instance from a claimed delivery or a candidate."""
         attempt_count = delivery.attempts if attempts is None else attempts
         keys = delivery.id, delivery.endpoint_id, delivery.event_id
@@ -155,7 +155,7 @@ class HealthChange:
 
 # The deliveries that one request slot sends: part of an ordering group, a sequence for a fast endpoint, or a
 # batch for a broker.
-SendGroup: TypeAlias = tuple[ClaimedDelivery, ...]
+type SendGroup = tuple[ClaimedDelivery, ...]
 # After this time, the rest of a send group is released and claimed again, so that endpoint changes take
 # effect.
 MAX_GROUP_SECONDS: Final = 1.0

@@ -71,7 +71,7 @@ class TypeSection(Section[Endpoint]):
 
     template_name = "webhooks_app/portal/destination_types.html"
     needs_url = True
-    form: "CustomerEndpointForm"
+    form: CustomerEndpointForm
 
     def get_fields(self) -> Fields:
         """Return the field that submits the choice."""
@@ -85,7 +85,7 @@ class TypeSection(Section[Endpoint]):
 class TypedLoginSection(LoginSection):
     """The credentials of a new endpoint, under the names that its provider uses."""
 
-    form: "CustomerEndpointForm"
+    form: CustomerEndpointForm
 
     def get_fields(self) -> Fields:
         """Return the fields."""

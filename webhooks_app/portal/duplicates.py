@@ -163,7 +163,7 @@ class DuplicateSection(Section[Endpoint]):
     """Says what a copy gets from its original."""
 
     template_name = "webhooks_app/portal/duplicate.html"
-    form: "CustomerEndpointForm"
+    form: CustomerEndpointForm
 
     def get_fields(self) -> Fields:
         """Return the field that submits the original's ID."""

@@ -95,8 +95,8 @@ def set_cookie(request: HttpRequest, response: HttpResponse, name: str, value: s
         name, value, max_age=max_age, path=path, secure=is_secure, httponly=True, samesite="Lax"
     )
     if is_secure:
-        # Python supports the Partitioned attribute only from version 3.14, so append it to SameSite's value.
-        response.cookies[name]["samesite"] = "None; Partitioned"
+        response.cookies[name]["samesite"] = "None"
+        response.cookies[name]["partitioned"] = True
 
 
 def get_link_actor(request: HttpRequest) -> Actor | None:

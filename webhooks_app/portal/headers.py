@@ -7,11 +7,12 @@ from urllib.parse import urlsplit
 from django.conf import settings as django_settings
 from django.http import HttpRequest, HttpResponse
 from django.templatetags.static import static
+from django.utils.csp import CSP
 from django.utils.html import format_html
 
 from .. import conf
 from ..core.http.content_policy import Directives, build_policy
-from ..pages.nonces import get_nonce, is_nonce_placeholder, render_nonce_attribute
+from ..pages.nonces import get_nonce, render_nonce_attribute
 from .embedding import is_framed
 
 _HEAD_TAG: Final = re.compile(rb"<head(?:\s[^>]*)?>", re.IGNORECASE)
@@ -42,7 +43,7 @@ def _insert_nonce(request: HttpRequest, directives: Directives) -> Directives:
     nonce = get_nonce(request)
     nonce_source = f"'nonce-{nonce}'" if nonce else ""
     return {
-        name: [nonce_source if is_nonce_placeholder(source) else source for source in sources]
+        name: [nonce_source if source == CSP.NONCE else source for source in sources]
         for name, sources in directives.items()
     }
 

@@ -42,7 +42,7 @@ MAX_SCANNED_EVENTS: Final = 1_000
 class _Result(NamedTuple):
     """An event's deliveries, and the reasons why other endpoints have none."""
 
-    rows: list["DeliveryRow"]
+    rows: list[DeliveryRow]
     unsent: list[dict[str, Any]]
 
 
@@ -52,7 +52,7 @@ def explain_search(
     form: DeliveryFilterForm,
     selection: DeliverySelection,
     *,
-    rows: Sequence["DeliveryRow"],
+    rows: Sequence[DeliveryRow],
 ) -> dict[str, Any]:
     """Return the context that adds a reason for each matching event and endpoint without a delivery."""
     text = form.cleaned_data["q"]
@@ -110,7 +110,7 @@ def _select_unsent(outcomes: Sequence[Outcome], *, is_broad: bool) -> list[Outco
     )
 
 
-def _merge_rows(rows: Sequence["DeliveryRow"], unsent: Sequence[dict[str, Any]]) -> list[_Result]:
+def _merge_rows(rows: Sequence[DeliveryRow], unsent: Sequence[dict[str, Any]]) -> list[_Result]:
     """Group the deliveries and the reasons by event, and put the events with a problem first."""
     results: dict[int | str, _Result] = defaultdict(lambda: _Result([], []))
     for row in rows:

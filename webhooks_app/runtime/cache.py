@@ -7,16 +7,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from functools import partial
-from typing import Generic, TypeVar
 from weakref import WeakSet
 
 from .process import PerProcess
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
-
-class _Table(Generic[K, V]):
+class _Table[K: Hashable, V]:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         # Each value with the `monotonic()` time at which it expires, in the order in which they were stored.
@@ -39,7 +35,7 @@ class _Table(Generic[K, V]):
             self.entries.popitem(last=False)
 
 
-class ExpiringCache(Generic[K, V]):
+class ExpiringCache[K: Hashable, V]:
     """Values that expire. A full cache evicts the entry that was stored first. None is not a valid value."""
 
     def __init__(self, *, max_entries: int) -> None:
@@ -90,10 +86,10 @@ class TooManyLookups(Exception):
     """The maximum number of lookups is running."""
 
 
-class Lookup(Future[V]):
+class Lookup[V](Future[V]):
     """A lookup that callers share. A failure is a value like any other, so that it can be cached too."""
 
-    def __init__(self, on_finish: "Callable[[Lookup[V], float], None]") -> None:
+    def __init__(self, on_finish: Callable[[Lookup[V], float], None]) -> None:
         super().__init__()
         self.started_at = time.monotonic()
         self._on_finish = on_finish
@@ -111,14 +107,14 @@ class Lookup(Future[V]):
             return None
 
 
-class _LookupTable(_Table[K, Lookup[V]]):
+class _LookupTable[K: Hashable, V](_Table[K, Lookup[V]]):
     def __init__(self) -> None:
         super().__init__()
         # An abandoned lookup counts as running for as long as its thread or callback refers to it.
         self.running: WeakSet[Lookup[V]] = WeakSet()
 
 
-class SharedLookups(Generic[K, V]):
+class SharedLookups[K: Hashable, V]:
     """An expiring cache in which the concurrent callers for a key share one lookup.
 
     The first caller performs the lookup in any way, such as in a thread or in an event loop:

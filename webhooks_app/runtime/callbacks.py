@@ -3,14 +3,11 @@
 from collections.abc import Callable
 from functools import partial
 from inspect import isasyncgen, iscoroutine, isgenerator, ismethod
-from typing import TypeVar
 
 from asgiref.sync import AsyncToSync
 
-T = TypeVar("T")
 
-
-def call_synchronously(function: Callable[[T], object], argument: T) -> None:
+def call_synchronously[T](function: Callable[[T], object], argument: T) -> None:
     """Call a function whose result is not used.
 
     Raises:

@@ -9,10 +9,8 @@ import sys
 import threading
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakSet
-
-T = TypeVar("T")
 
 # One item for each fork that led to this process: the objects that the child must keep alive.
 _forks: list[list[object]] = []
@@ -58,13 +56,13 @@ def _get_process_key() -> Hashable:
     return os.getpid(), len(_forks)
 
 
-class _Slot(Generic[T]):
+class _Slot[T]:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.instance: T | None = None
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """Holds one instance per process, which is created on first use.
 
     A forked child creates its own instance. The holder keeps a reference to the parent's instance, so that no

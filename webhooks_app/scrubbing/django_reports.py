@@ -23,5 +23,5 @@ def extend_hidden_names(**kwargs: Any) -> None:
             report_filter.hidden_settings = re.compile(
                 hidden.pattern + comment_end + _HIDDEN_NAMES, hidden.flags
             )
-    except (AttributeError, ImportError):
+    except AttributeError, ImportError:
         pass  # A filter that is missing, or is not based on Django's, must not make every request fail.

@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable
 from traceback import walk_stack
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 from django.http import HttpRequest
@@ -42,7 +42,7 @@ def scrub_event(event: Report) -> Report:
     If the event does not involve the app, only two things are removed: recognizable tokens, and the
     parameters of queries on the app's tables.
     """
-    event = _map_strings(event, _mask_text)
+    event = cast(Report, _map_strings(event, _mask_text))
     exceptions = _get_entries(event, "exception")
     traces = (each.get("stacktrace") or {} for each in (event, *exceptions, *_get_entries(event, "threads")))
     stacks = [trace.get("frames") or [] for trace in traces]
@@ -68,7 +68,7 @@ def scrub_event(event: Report) -> Report:
 
 def scrub_telemetry(item: Report) -> Report:
     """Return a log record or a streamed span without the app's secrets."""
-    item = _map_strings(item, _mask_text)
+    item = cast(Report, _map_strings(item, _mask_text))
     attributes = item.get("attributes") or {}
     if _is_app_module(attributes.get("logger.name")):
         _mask_fields(item, ("body", "attributes"))

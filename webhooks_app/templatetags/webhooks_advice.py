@@ -79,6 +79,6 @@ def admin_fix_links(context: RequestContext, code: str, endpoint: Endpoint | Non
     return _render_links(f"{url}?tab=settings&", get_field_links(code, endpoint))
 
 
-def _render_links(url_prefix: str, links: list["FieldLink"]) -> str:
+def _render_links(url_prefix: str, links: list[FieldLink]) -> str:
     arguments = ((url_prefix, link.field, link.text) for link in links)
     return format_html_join(" · ", '<a href="{0}field={1}#{1}">{2}</a>', arguments)

@@ -6,7 +6,6 @@ Django loads this module even if the admin is not installed, so the tags import 
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
-import django
 from django import template
 from django.apps import apps
 from django.template.context import RequestContext
@@ -56,20 +55,11 @@ def webhooks_nonce(context: template.Context) -> str:
     return render_nonce_attribute(getattr(context, "request", None))
 
 
-@register.simple_tag(takes_context=True)
-def webhooks_media(context: RequestContext) -> SafeString:
-    """Render an admin page's `media` as Django's own pages do, which includes the nonce since Django 6.1."""
-    source = (
-        "{% csp_nonce_attr media %}" if django.VERSION >= (6, 1) and "media" in context else "{{ media }}"
-    )
-    return cast(template.Template, context.template).engine.from_string(source).render(context)
-
-
 @register.simple_block_tag
 def webhooks_breadcrumbs(content: SafeString) -> SafeString:
-    """Render breadcrumbs that are separated by `&rsaquo;` like Django's, which are a list since 6.1."""
+    """Render breadcrumbs that are separated by `&rsaquo;` like Django's, which are a list."""
     # django-jazzmin has no styles for Django's list.
-    if django.VERSION < (6, 1) or apps.is_installed("jazzmin"):
+    if apps.is_installed("jazzmin"):
         return format_html('<div class="breadcrumbs">{}</div>', content)
     *parents, current = (SafeString(part.strip()) for part in content.split("&rsaquo;"))
     items = format_html_join("\n", "<li>{}</li>", ((parent,) for parent in parents))
@@ -125,7 +115,7 @@ def late_arrival(delivery: Delivery, listed_at: datetime, now: datetime) -> dict
 
 
 @register.inclusion_tag("webhooks_app/parts/endpoint_waits.html")
-def endpoint_waits(account: "Account") -> dict[str, Any]:
+def endpoint_waits(account: Account) -> dict[str, Any]:
     """Render the typical and the longest wait of an endpoint's recent deliveries, if any was late."""
     from ..pages.waits import describe_endpoint_waits
 
@@ -149,7 +139,7 @@ def capped_count(number: int) -> str:
 
 
 @register.filter
-def undelivered(account: "Account") -> str:
+def undelivered(account: Account) -> str:
     """Summarize an endpoint's missed, retrying and waiting events."""
     from ..pages.webhook import summarize_undelivered
 
@@ -188,7 +178,7 @@ def disabled_reason(endpoint: Endpoint) -> str:
 
 
 @register.filter
-def unready_reason(account: "Account") -> str:
+def unready_reason(account: Account) -> str:
     """Return why a listed endpoint that seems healthy will not receive the next event, or ""."""
     from ..pages.readiness import get_page_status
 
@@ -196,7 +186,7 @@ def unready_reason(account: "Account") -> str:
 
 
 @register.filter
-def status_detail(summary: "EndpointSummary", now: datetime) -> str:
+def status_detail(summary: EndpointSummary, now: datetime) -> str:
     """Return the line below an endpoint's status in the admin's lists."""
     from ..admin.status_texts import describe_endpoint_status
 
@@ -278,7 +268,7 @@ def portal_url(context: template.Context, name: str, *args: Any) -> str:
 
 
 @register.simple_tag
-def recovery_offer(account: "Account | None") -> "RecoveryOffer | None":
+def recovery_offer(account: Account | None) -> RecoveryOffer | None:
     """Return what the endpoint's Recover button sends, or None if there is nothing to recover."""
     from ..pages.recovery import build_recovery_offer
 

@@ -12,7 +12,7 @@ __all__ = ["webhook_events"]
 
 
 @pytest.fixture
-def webhook_events(db: None) -> "Iterator[CapturedEvents]":
+def webhook_events(db: None) -> Iterator[CapturedEvents]:
     """Capture the events that the test emits, instead of sending them."""
     # pytest reads this file before Django is set up.
     from . import captured_events

@@ -138,7 +138,7 @@ def _extract_data(event: Mapping[str, Any]) -> relay.Data:
         raise InvalidValue("data_base64", "cannot be combined with data")
     try:
         body = b64decode(encoded, validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidValue("data_base64", "is not valid Base64") from None
     return relay.convert_bytes(body, content_type if event.get("datacontenttype") else relay.OCTET_STREAM)
 

@@ -47,7 +47,7 @@ class KafkaTopics(Source):
             raise InvalidValue("url", "must name one topic, without placeholders such as $type")
 
     @suppress_library_logs()
-    def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
+    def open(self, place: Place, beginning: Beginning, budget: Budget) -> _Reader:
         """Connect, and find the starting offset of each partition."""
         cluster = FetchingCluster(place, [place.path], budget, is_encrypted=self.broker.is_encrypted(place))
         try:

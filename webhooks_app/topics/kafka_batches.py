@@ -34,7 +34,7 @@ class Unreadable:
     size_in_bytes = 0
 
     @property
-    def value(self) -> "Fault":
+    def value(self) -> Fault:
         """The reason as bytes, because the consumer copies only a record's standard attributes."""
         return Fault(self.fault.encode())
 
@@ -88,7 +88,7 @@ def decode_records(batch: Any) -> list[Any]:
     try:
         if not _decompress(batch):
             return [Unreadable(batch.last_offset, "is in a batch that is too large when decompressed")]
-    except (UnsupportedCodecError, ImportError):
+    except UnsupportedCodecError, ImportError:
         raise TopicError("unsupported_format") from None
     except MemoryError:
         raise

@@ -12,7 +12,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import closing, suppress
 from itertools import count
 from time import monotonic, sleep
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from nats.aio.msg import Msg
@@ -58,8 +58,6 @@ _POLL_INTERVAL_SECONDS: Final = 0.2
 _END_STATUSES: Final = ("404", "408")
 _BATCH_LIMIT: Final = re.compile(r"Exceeded MaxRequestBatch of ([1-9][0-9]{0,8})")
 
-T = TypeVar("T")
-
 
 class JetStream(Source):
     """Read subjects from JetStream streams."""
@@ -73,7 +71,7 @@ class JetStream(Source):
             raise InvalidValue("url", "must name a subject: …/orders")
         check_options(options)
 
-    def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
+    def open(self, place: Place, beginning: Beginning, budget: Budget) -> _Reader:
         """Connect, and create the missing consumers."""
 
         def open_reader(node: Node) -> _Reader:
@@ -99,7 +97,7 @@ class JetStream(Source):
 
         get_cluster(place).run(self.broker, budget, delete_consumers)
 
-    def _connect(self, place: Place, node: Node, budget: Budget) -> "_Reader":
+    def _connect(self, place: Place, node: Node, budget: Budget) -> _Reader:
         connection = Connection(place, node, budget, is_encrypted=self.broker.is_encrypted(place))
         return _Reader(connection, place, budget)
 
@@ -217,7 +215,7 @@ class _Reader:
     def _fetch(self, stream: str, request: Mapping[str, Any]) -> list[Record]:
         messages = self._unacknowledged = self._run(self._pull_messages(stream, request))
         metadata = [_parse_metadata(message) for message in messages]
-        records = list(map(_convert_message, messages, metadata))
+        records = list(map(_convert_message, messages, metadata, strict=True))
         if any(each.deliveries > 1 for each in metadata):
             # Read redelivered messages one at a time. Otherwise, one message that keeps failing would make
             # its whole batch exceed MAX_DELIVERY_COUNT.
@@ -304,7 +302,7 @@ class _Reader:
                 return await self._pull_messages(stream, {**request, "batch": int(limit[1])})
         return messages
 
-    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
             return self._connection.run(coroutine, self._budget)
         except NoRespondersError:  # JetStream is not enabled for the account.

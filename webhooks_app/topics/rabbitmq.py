@@ -63,7 +63,7 @@ class RabbitMQQueues(Source):
         if "queue" in options and start != EARLIEST:
             raise InvalidValue("from", "must be earliest, because a queue delivers all of its messages")
 
-    def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
+    def open(self, place: Place, beginning: Beginning, budget: Budget) -> _Reader:
         """Connect, and check that the queue exists and has no other consumer."""
         cluster = get_cluster(place)
 
@@ -255,7 +255,7 @@ def _count_unreachable_hosts(place: Place, budget: Budget) -> int:
         try:
             with limit_time(budget, seconds_per_host):
                 connect(seed, budget, is_encrypted=False).close()
-        except (OSError, Refused, ResolutionError, TunnelRefused):
+        except OSError, Refused, ResolutionError, TunnelRefused:
             unreachable_count += 1
     return unreachable_count
 

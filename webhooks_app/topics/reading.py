@@ -12,7 +12,6 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from time import monotonic
-from typing import TypeVar
 
 from django.db import DatabaseError, InterfaceError
 
@@ -57,8 +56,6 @@ CHECK_INTERVAL_SECONDS = CLAIM_DURATION.total_seconds() / 4
 # Reading pauses while more events than this are waiting for fan-out. Unread records stay on the broker.
 MAX_OUTBOX_BACKLOG = 20_000
 
-T = TypeVar("T")
-
 
 def read_topic(
     alias: str,
@@ -97,7 +94,7 @@ def read_topic(
         error = f"{exception.result.error} {exception.detail}"
     except EncryptionError:
         error = "secret_unavailable"
-    except (InvalidValue, Refused):
+    except InvalidValue, Refused:
         error = "invalid_url"
     except Exception:
         logger.exception("Unexpected error while reading from topic subscription %s.", subscription)
@@ -187,7 +184,7 @@ class _Consumer:
         ) as reader:
             try:
                 self._read_batches(reader, stopping, sleep, is_time_up)
-            except (ClaimLostError, DatabaseError, InterfaceError):
+            except ClaimLostError, DatabaseError, InterfaceError:
                 self._flush(reader)
                 raise
             self._flush(reader)
@@ -288,14 +285,14 @@ class _Consumer:
         self.is_stalled = False
         forget_stall(self._alias, self._subscription)
 
-    def _call_reader(self, reader: Reader, operation: Callable[[], T]) -> T:
+    def _call_reader[T](self, reader: Reader, operation: Callable[[], T]) -> T:
         def call(budget: Budget) -> T:
             reader.within(budget)
             return operation()
 
         return self._run_with_budget(call)
 
-    def _run_with_budget(self, operation: Callable[[Budget], T]) -> T:
+    def _run_with_budget[T](self, operation: Callable[[Budget], T]) -> T:
         """Run a broker operation with new time and byte limits. Every exception becomes a TopicError."""
         budget = build_budget(
             self._place.net,

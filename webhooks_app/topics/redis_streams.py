@@ -55,7 +55,7 @@ class RedisStreams(Source):
         if "$" in path:
             raise InvalidValue("url", "must name one stream, without placeholders such as $type")
 
-    def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
+    def open(self, place: Place, beginning: Beginning, budget: Budget) -> _Reader:
         """Connect to the node that serves the stream, and create the consumer group if it does not exist."""
         cluster = get_cluster(place)
 
@@ -68,7 +68,7 @@ class RedisStreams(Source):
         result = cluster.run(self.broker, budget, open_or_redirect)
         return self._open_reader(place, result, beginning, budget) if isinstance(result, Node) else result
 
-    def _open_reader(self, place: Place, node: Node, beginning: Beginning, budget: Budget) -> "_Reader":
+    def _open_reader(self, place: Place, node: Node, beginning: Beginning, budget: Budget) -> _Reader:
         connect = partial(RedisConnection, place, node, is_encrypted=self.broker.is_encrypted(place))
         reader = _Reader(connect, place, budget)
         try:

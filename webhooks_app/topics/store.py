@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import DatabaseError, DataError, IntegrityError
 
@@ -28,7 +28,6 @@ logger = logging.getLogger("webhooks_app.topics")
 _UPDATED_FIELDS: Final = ("positions", "events", "refused", "repeats", "last_event_at", "next_at", "error")
 # The reason why each record was rejected, by the record's index in the batch.
 Reasons = dict[int, Reason]
-R = TypeVar("R", bound=Record)
 
 
 def store_records(alias: str, subscription: TopicSubscription, records: Sequence[Record]) -> list[int]:
@@ -46,7 +45,7 @@ def retry_records(alias: str, subscription: TopicSubscription, records: Sequence
     _write_in_parts(subscription, records, partial(_write_kept, alias, subscription))
 
 
-def _write_in_parts(
+def _write_in_parts[R: Record](
     subscription: TopicSubscription, records: Sequence[R], write: Callable[[Sequence[R], Reasons], Reasons]
 ) -> list[int]:
     """Split a batch while it is too large or the database rejects it, and return the rejected indexes."""

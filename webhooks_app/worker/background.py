@@ -3,7 +3,7 @@
 import logging
 import threading
 from collections.abc import Callable
-from typing import ClassVar, Protocol, TypeVar
+from typing import ClassVar, Protocol
 
 from django.db import connections
 
@@ -81,9 +81,6 @@ class _Runnable(Protocol):
     def is_alive(self) -> bool: ...
 
 
-T = TypeVar("T", bound=_Runnable)
-
-
-def hold_per_process(factory: Callable[..., T]) -> PerProcess[T]:
+def hold_per_process[T: _Runnable](factory: Callable[..., T]) -> PerProcess[T]:
     """Return a holder that starts a thread on first use, and again after a fork or if the thread dies."""
     return PerProcess(factory, is_usable=lambda thread: thread.is_alive)

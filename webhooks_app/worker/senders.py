@@ -62,7 +62,7 @@ class Senders(Protocol):
 class CurlSenders:
     """Runs all HTTP requests in the thread that calls `wait()`."""
 
-    def __init__(self, loop: "Loop", max_requests: int) -> None:
+    def __init__(self, loop: Loop, max_requests: int) -> None:
         self.max_requests = max_requests
         self._loop = loop
         self._is_woken = False

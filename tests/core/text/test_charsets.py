@@ -60,7 +60,7 @@ def test_stored_secret_that_its_bytes_hide_is_not_made_readable():
     for module in pkgutil.iter_modules(encodings.__path__):
         try:
             body = secret.encode(module.name)
-        except (LookupError, UnicodeError):
+        except LookupError, UnicodeError:
             continue
         if not may_contain_secret(body, fragments):
             hidden_in.add(module.name)

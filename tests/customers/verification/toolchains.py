@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from scripts import packages, setup
-from scripts.newest import install_from_conda_forge
+from scripts.conda import install_from_conda_forge
 from tests.support.sources import ROOT
 
 TOOLS = ROOT / ".tools"

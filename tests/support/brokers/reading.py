@@ -82,7 +82,7 @@ def has_stopped(child: int) -> bool:
             (task / "stat").read_text().rpartition(")")[2].split()[0]
             for task in Path(f"/proc/{child}/task").iterdir()
         ]
-    except (FileNotFoundError, ProcessLookupError):  # A thread has just exited.
+    except FileNotFoundError, ProcessLookupError:  # A thread has just exited.
         return False
     return set(states) <= {"T", "Z"}
 

@@ -149,7 +149,7 @@ class Receiver:
 
 class _Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
-    server: "_Server"
+    server: _Server
 
     def setup(self) -> None:
         self.protocol_version = "HTTP/1.1" if self.server.receiver.keep_alive else "HTTP/1.0"

@@ -21,7 +21,7 @@ LINGER_NOTHING = struct.pack("ii", 1, 0)
 class Connection:
     """An accepted connection and its state."""
 
-    def __init__(self, server: "Server", raw: socket.socket) -> None:
+    def __init__(self, server: Server, raw: socket.socket) -> None:
         self.server = server
         self.socket = raw
         self.buffer = b""

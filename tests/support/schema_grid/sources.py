@@ -102,8 +102,8 @@ class Order:
 class Folder:
     name: str
     size: int
-    children: list["Folder"]
-    parent: "Folder | None"
+    children: list[Folder]
+    parent: Folder | None
 
 
 @dataclass

@@ -64,9 +64,7 @@ def _is_same_topic_on_host(endpoint_url: str, topic_url: str) -> bool:
     if destination.scheme == source.scheme and ports[0] != ports[1]:
         return False
     return all(
-        starmap(
-            _matches_template, zip(_parse_topic_names(destination), _parse_topic_names(source), strict=True)
-        )
+        map(_matches_template, _parse_topic_names(destination), _parse_topic_names(source), strict=True)
     )
 
 

@@ -244,7 +244,7 @@ def _find_valid_link(credential: str) -> ApiKey | None:
 def _is_active_user(user_id: str) -> bool:
     try:
         return bool(get_shared_user(user_id).is_active)
-    except (ObjectDoesNotExist, ValidationError, ValueError):
+    except ObjectDoesNotExist, ValidationError, ValueError:
         # ACTOR_RESOLVER can return staff actors that are not Django users.
         return conf.current().ACTOR_RESOLVER is not None
 

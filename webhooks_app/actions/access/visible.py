@@ -6,7 +6,7 @@ exist. A sensitive event type is an event type that was registered with a `permi
 
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
@@ -20,8 +20,6 @@ from ...event_types.connected import list_offered_types
 from ...exceptions import NotFound, PermissionDenied
 from ...models import ApiKey, Attempt, AuditEntry, Delivery, Endpoint, Event, Job
 from .actor import VIEW_EVENT, Actor, find_missing_permissions, require_django_permissions
-
-Row = TypeVar("Row", Endpoint, Event, Delivery, Attempt, Job, ApiKey)
 
 # What each error code says is missing.
 _OBJECT_NAMES: Final = {
@@ -156,7 +154,9 @@ def get_api_key(actor: Actor, public_id: str) -> ApiKey:
     return _get_or_raise(visible_api_keys(actor), "api_key_not_found", public_id)
 
 
-def _get_or_raise(rows: QuerySet[Row], code: str, public_id: str, **pk_lookup: object) -> Row:
+def _get_or_raise[Row: (Endpoint, Event, Delivery, Attempt, Job, ApiKey)](
+    rows: QuerySet[Row], code: str, public_id: str, **pk_lookup: object
+) -> Row:
     """Return the object with this public ID, or raise NotFound with `code`.
 
     For a model without a `public_id` column, pass the primary key that the ID encodes as `pk`.

@@ -52,7 +52,7 @@ class TimeRange(Period):
     @classmethod
     def clamp_to_retention(
         cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None
-    ) -> "TimeRange":
+    ) -> TimeRange:
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
         if since is not None and since > eligible.retention_cutoff:
             return cls(since=since, until=until, due_by=eligible.now)

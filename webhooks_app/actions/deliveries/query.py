@@ -32,7 +32,7 @@ class DeliveryQuery:
     warnings: tuple[str, ...] = ()
     test_attempt: Attempt | None = None
 
-    def with_deliveries(self, ids: frozenset[int]) -> "DeliveryQuery":
+    def with_deliveries(self, ids: frozenset[int]) -> DeliveryQuery:
         """Return a query that selects only those of its deliveries that have these primary keys."""
         return replace(self, delivery_ids=ids if self.delivery_ids is None else ids & self.delivery_ids)
 

@@ -258,14 +258,14 @@ def _clean_private_key(path: str, data: object) -> str:
         raise InvalidValue(
             path, translatable("must not be encrypted with a passphrase; it is encrypted at rest")
         ) from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise InvalidValue(
             path, translatable("must be a private key as PEM text: -----BEGIN PRIVATE KEY-----")
         ) from None
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def _parse_certificates(path: str, data: object) -> list["Certificate"]:
+def _parse_certificates(path: str, data: object) -> list[Certificate]:
     from cryptography.x509 import load_pem_x509_certificates
 
     try:
@@ -276,7 +276,7 @@ def _parse_certificates(path: str, data: object) -> list["Certificate"]:
         ) from None
 
 
-def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
+def _serialize_certificates(certificates: Collection[Certificate]) -> str:
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from ... import conf
 from ...core.ids import stringify_id
@@ -12,8 +12,6 @@ from ...core.retries.rate import parse_rate
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...exceptions import InvalidRequest
-
-T = TypeVar("T")
 
 METHODS = ("POST", "PUT", "PATCH")
 ENVIRONMENTS = ("live", "test")
@@ -37,7 +35,7 @@ class ErrorCollector:
         """Add an error for the field at `path`."""
         self._errors.append((path, message))
 
-    def check(self, rule: Callable[..., T], *arguments: Any) -> T | None:
+    def check[T](self, rule: Callable[..., T], *arguments: Any) -> T | None:
         """Return `rule(*arguments)`. If it raises a validation error, collect the error and return None."""
         try:
             return rule(*arguments)

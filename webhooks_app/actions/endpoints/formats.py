@@ -202,7 +202,7 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
     result = dict(columns)
     if not result.keys() & set(_HISTORY_FIELDS):
         return result
-    new_entry = {"since": since} | {
+    new_entry: dict[str, Any] = {"since": since} | {
         name: result.pop(name, getattr(endpoint, name)) for name in _HISTORY_FIELDS
     }
     new_entry |= _pin_versions(columns, endpoint)

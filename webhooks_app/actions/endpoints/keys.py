@@ -9,7 +9,6 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TypeAlias
 
 from ... import conf
 from ...core.secrets.encryption import EncryptionError
@@ -196,7 +195,7 @@ def choose_default_schemes(key: Key | None, default: Sequence[str]) -> Sequence[
 
 
 # Maps each key type to the text to encrypt and the public key, if there is one.
-KeyMaterial: TypeAlias = Mapping[str, tuple[str, str | None]]
+type KeyMaterial = Mapping[str, tuple[str, str | None]]
 
 
 def generate_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) -> KeyMaterial:

@@ -47,7 +47,7 @@ def list_secret_hints(actor: Actor, endpoint: Endpoint) -> list[SecretHint]:
     for row in rows.exclude(expires_at__lte=transactions.db_now(alias)).order_by("-version"):
         try:
             key = load_key(decrypt_secret(endpoint.public_id, row.version, row.sealed))
-        except (EncryptionError, SecretError):
+        except EncryptionError, SecretError:
             continue
         if characters := extract_hint(key):
             hints.append(SecretHint(characters, row.expires_at))

@@ -75,7 +75,7 @@ class Selection:
     as_of: datetime | None = None
 
     @classmethod
-    def from_params(cls, params: Mapping[str, Any]) -> "Selection":
+    def from_params(cls, params: Mapping[str, Any]) -> Selection:
         """Load the selection from a job's parameters."""
         since = datetime.fromisoformat(params.get("emitted_since") or params["since"])
         until = parse_time_param(params, "until")
@@ -255,10 +255,10 @@ class _Scan:
     in_flight: Sequence[int] = ()
 
     @classmethod
-    def from_params(cls, params: Mapping[str, Any]) -> "_Scan":
+    def from_params(cls, params: Mapping[str, Any]) -> _Scan:
         return cls(params["total"], params["outboxes"], params["unreachable"], params["in_flight"])
 
-    def skip_outbox(self, outbox_alias: str) -> "_Scan":
+    def skip_outbox(self, outbox_alias: str) -> _Scan:
         outboxes = [outbox for outbox in self.outboxes if outbox[0] != outbox_alias]
         return replace(self, outboxes=outboxes, unreachable=[*self.unreachable, outbox_alias])
 

@@ -97,7 +97,7 @@ def erase(
             stored_count = _count_stored(criteria)
         # The transaction must not stay open while another outbox database fails to respond.
         total = stored_count + count_awaiting_fan_out(criteria)
-    except (StatementTimeout, OperationalError):  # The number only shows the job's progress.
+    except StatementTimeout, OperationalError:  # The number only shows the job's progress.
         total = None
     if channel is not None and len(criteria) == 1:  # A broadcast has no tenant, identity or subject.
         discard_broadcasts(channel)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.models import F, Max, Q
@@ -64,7 +64,7 @@ class ErasureProgress:
     counter_outboxes: list[str]
 
     @classmethod
-    def from_job(cls, job: Job) -> "ErasureProgress":
+    def from_job(cls, job: Job) -> ErasureProgress:
         """Load the progress from a job's parameters."""
         params: Mapping[str, Any] = job.params
         before = params.get("before")
@@ -235,8 +235,6 @@ def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> 
     delete_by_id(tx, ids, "event_id IN %(event_ids)s", event_ids=event_ids)
 
 
-T = TypeVar("T")
-
 BATCH_SIZE = 500
 
 Entry = tuple[int, str]
@@ -367,7 +365,7 @@ def wait_for_fan_outs(alias: str) -> int:
     return Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
 
 
-def run_on_outbox(outbox_alias: str, work: Callable[[Tx], T]) -> T:
+def run_on_outbox[T](outbox_alias: str, work: Callable[[Tx], T]) -> T:
     """Run `work` in a short transaction on an outbox database.
 
     Raise OutboxUnreachable on a database error, unless the outbox is in the delivery database.

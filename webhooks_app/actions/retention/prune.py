@@ -19,7 +19,6 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TypeAlias
 
 from django.db import Error
 
@@ -57,7 +56,7 @@ from .prune_rows import (
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-Step: TypeAlias = Callable[[PruneRun], Batches]
+type Step = Callable[[PruneRun], Batches]
 
 # While a step has a backlog, each later step runs one batch for this many of its batches. An equal share
 # would be wasteful, because an event whose deliveries still exist has to be cleared first and deleted later.

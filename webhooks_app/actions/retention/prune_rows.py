@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from random import randint
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from uuid import UUID
 
 from django.db import Error, transaction
@@ -43,7 +43,7 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # A step of pruning is a generator that yields between batches, outside any transaction. It may be
 # abandoned at any yield.
-Batches: TypeAlias = Iterator[None]
+type Batches = Iterator[None]
 
 
 @dataclass(slots=True)

@@ -152,7 +152,7 @@ class Target:
     other_hosts: tuple[tuple[str, int], ...] = ()
 
     @property
-    def seeds(self) -> "tuple[Target, ...]":
+    def seeds(self) -> tuple[Target, ...]:
         """One target for each host in the URL. A broker client uses these seed hosts to reach a cluster."""
         if not self.other_hosts:
             return (self,)
@@ -417,7 +417,7 @@ def _parse_and_check_address(text: str, networks: Networks) -> Address:
         address = ip_address(text)
     except ValueError:
         raise Refused("R8", "the DNS result is not a valid IP address") from None
-    if address.version == 4:
+    if isinstance(address, IPv4Address):
         return _check_address(address, networks, "R8")
     mapped = address.ipv4_mapped
     return _check_address(mapped, networks, "R9") if mapped else _check_address(address, networks, "R10")

@@ -97,7 +97,7 @@ def _apply_connector_status(result: AttemptResult) -> AttemptResult:
 def _parse_object(body: bytes) -> dict[str, Any] | None:
     try:
         value = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, dict) else None
 

@@ -29,7 +29,7 @@ def has_lasting_change(before: Any, after: Any, again: Any) -> bool:
     if all(isinstance(value, dict) for value in values) and before.keys() == after.keys() == again.keys():
         return any(has_lasting_change(before[name], after[name], again[name]) for name in before)
     if all(isinstance(value, list) for value in values) and len(before) == len(after) == len(again):
-        return any(map(has_lasting_change, before, after, again))
+        return any(map(has_lasting_change, before, after, again, strict=True))
     return isinstance(after, dict | list) or type(before) is not type(after)
 
 
@@ -40,7 +40,7 @@ def _differ(old: Any, new: Any) -> bool:
     if isinstance(old, dict):
         return any(_differ(item, new[name]) for name, item in old.items())
     if isinstance(old, list):
-        return any(map(_differ, old, new))
+        return any(map(_differ, old, new, strict=True))
     return isinstance(old, bool) != isinstance(new, bool)
 
 

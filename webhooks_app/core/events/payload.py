@@ -231,7 +231,7 @@ def _transform_text(text: str, paths: frozenset[str], change: Callable[[Any], An
         return text if result == value else ExactEncoder(separators=(",", ":")).encode(result)
     except JSONDecodeError:
         return text
-    except (RecursionError, ValueError):  # The text is JSON that exceeds a limit, and may have the fields.
+    except RecursionError, ValueError:  # The text is JSON that exceeds a limit, and may have the fields.
         return ""
 
 

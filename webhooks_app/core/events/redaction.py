@@ -1,13 +1,12 @@
 """Select the rules of the REDACT setting that apply to an event type."""
 
 from collections.abc import Collection, Mapping
-from typing import TypeAlias
 
 from ..matching.subscriptions import matches
 from .spelling import respell_pattern
 
 # The REDACT setting, which has the form {event type pattern: {data path: action}}.
-Redactions: TypeAlias = Mapping[str, Mapping[str, str]]
+type Redactions = Mapping[str, Mapping[str, str]]
 
 
 def select_rules(

@@ -60,7 +60,7 @@ class PinnedVersions:
         stored = self.get(event_type)
         return stored if self.types is None else PayloadVersion(unpinned.api, stored.schema)
 
-    def complete(self, current: "PinnedVersions") -> "PinnedVersions":
+    def complete(self, current: PinnedVersions) -> PinnedVersions:
         """Return a pin of everything, with the `current` versions for whatever is not pinned yet."""
         if self.types is None:
             return self

@@ -47,7 +47,7 @@ class Group(NamedTuple):
     """An `$and` or an `$or` of several nodes, or a `$not` of one."""
 
     operator: str
-    children: tuple["Node", ...]
+    children: tuple[Node, ...]
 
 
 Node = Condition | Group

@@ -92,7 +92,7 @@ class Values:
             else:
                 self._items.append(item)
 
-    def find(self, path: tuple[str, ...]) -> "Values":
+    def find(self, path: tuple[str, ...]) -> Values:
         """Return the values at a path below this one."""
         values = self
         for name in path:

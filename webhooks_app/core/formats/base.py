@@ -169,12 +169,12 @@ class Event:
         """The envelope's `api_version`."""
         return str(json.loads(self.envelope[self._api_version_span]))
 
-    def with_api_version(self, version: str) -> "Event":
+    def with_api_version(self, version: str) -> Event:
         """Return a copy of the event with its `api_version` replaced."""
         span, encoded = self._api_version_span, json.dumps(version, ensure_ascii=False).encode()
         return replace(self, envelope=self.envelope[: span.start] + encoded + self.envelope[span.stop :])
 
-    def with_data(self, data: bytes) -> "Event":
+    def with_data(self, data: bytes) -> Event:
         """Return a copy of the event with its data replaced."""
         before, after = self.envelope[: self._head.end()], self.envelope[self._data_end :]
         return replace(self, envelope=before + data + after)
@@ -193,7 +193,7 @@ class BodyFormat:
     """
 
     name: str = ""
-    label: "str | Promise" = ""
+    label: str | Promise = ""
     uses_endpoint: bool = True
     marks_replays: bool = False
     has_secret_url: bool = False

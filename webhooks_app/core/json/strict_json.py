@@ -166,7 +166,7 @@ def encode_unchecked(value: object, encoder: Callable[..., json.JSONEncoder] = j
 def _dump(value: object, default: Default | None) -> bytes | None:
     try:
         return _get_encoder(default).encode(value).encode()
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return None
 
 
@@ -259,7 +259,7 @@ class _ErrorLocator:
             return _find_scalar_error(_apply_default(value, self._default))
         except UnserializableValue as problem:
             return str(problem)
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             return f"a value of type {type(value).__qualname__} is not JSON serializable"
 
 

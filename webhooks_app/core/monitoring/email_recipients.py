@@ -38,7 +38,7 @@ def is_valid_recipient(value: object) -> bool:
 
 
 def normalize_recipient(value: str) -> str:
-    """Return a valid recipient without obsolete syntax, which newer Django versions refuse to send to."""
+    """Return a valid recipient without obsolete syntax, which Django refuses to send to."""
     header = default_policy.header_factory("To", value)
     return str(header.addresses[0]) if header.defects else value
 

@@ -104,7 +104,7 @@ def verify(
     )
 
 
-def check_keys(keys: str | Sequence[str], schemes: Sequence[str]) -> "_Verifier":
+def check_keys(keys: str | Sequence[str], schemes: Sequence[str]) -> _Verifier:
     """Parse verification keys. Raises SecretError for an invalid key, ValueError for an unknown scheme."""
     if not set(schemes) <= set(SCHEMES):
         raise ValueError(f"each scheme must be one of {', '.join(SCHEMES)}")

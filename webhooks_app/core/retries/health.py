@@ -45,7 +45,7 @@ class FailureStreak:
     last_failure_at: datetime | None = None
     failing_from: datetime | None = None
 
-    def after_attempt(self, health: Health, at: datetime, rule: AutoDisable | None) -> "FailureStreak":
+    def after_attempt(self, health: Health, at: datetime, rule: AutoDisable | None) -> FailureStreak:
         """Return the streak after an attempt that finished at ``at``."""
         if health == "none":
             return self

@@ -145,7 +145,7 @@ class Policy:
             default=0.0,
         )
 
-    def with_max_timeout(self, seconds: float) -> "Policy":
+    def with_max_timeout(self, seconds: float) -> Policy:
         """Return a copy of the policy with ``total_timeout`` capped at ``seconds``."""
         return replace(self, total_timeout=min(self.total_timeout, seconds))
 

@@ -184,7 +184,7 @@ def parse_retry_after(value: str | None, now: datetime) -> float | None:
         return seconds if math.isfinite(seconds) else None
     try:
         retry_at = parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return max(0.0, (retry_at.replace(tzinfo=retry_at.tzinfo or UTC) - now).total_seconds())
 

@@ -48,10 +48,10 @@ class _Check:
 
     # Problems and children are paired with their data path, relative to this check.
     problems: list[tuple[str, str]] = field(default_factory=list)
-    children: list[tuple[str, "_Check"]] = field(default_factory=list)
-    parents: list["_Check"] = field(default_factory=list)
+    children: list[tuple[str, _Check]] = field(default_factory=list)
+    parents: list[_Check] = field(default_factory=list)
     # The untried branches of a union. Only one branch has to accept the variant.
-    branches: Iterator["_Check"] | None = None
+    branches: Iterator[_Check] | None = None
     has_failed: bool = False
 
 

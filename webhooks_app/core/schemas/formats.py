@@ -24,7 +24,7 @@ def remove_unsatisfied_formats(schema: Any) -> Any:
 def intersect_formats(schema: Any, other: Any) -> Any:
     """Return `schema` without the formats that `other`, which has the same structure, lacks."""
     if isinstance(schema, list) and isinstance(other, list) and len(schema) == len(other):
-        return list(map(intersect_formats, schema, other))
+        return list(map(intersect_formats, schema, other, strict=True))
     if not isinstance(schema, Mapping) or not isinstance(other, Mapping):
         return schema
     return {

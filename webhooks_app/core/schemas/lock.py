@@ -6,7 +6,7 @@ currently `redacted` fields and `retired` flag if it has any. A committed file c
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 from ..events.field_names import find_unreplaced_fields, is_covered
 from ..events.redaction import Redactions, list_redacted_paths
@@ -14,7 +14,7 @@ from .changes import find_breaking_changes
 from .paths import contains_path
 from .refs import normalize
 
-LockEntries: TypeAlias = Mapping[str, Mapping[str, Any]]
+type LockEntries = Mapping[str, Mapping[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,12 @@ At a list, the rest of a path applies to the list's items.
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
 from copy import deepcopy
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from .refs import CHOICES, DEFS, ROOT, Schema, map_subschemas, resolve, unique_name, with_definitions
 
 # Takes a normalized subschema and the paths that remain below it, and returns the subschema's replacement.
-Change: TypeAlias = Callable[[dict[str, Any], frozenset[str]], dict[str, Any]]
+type Change = Callable[[dict[str, Any], frozenset[str]], dict[str, Any]]
 
 # The subschemas of these keywords describe the same path as their parent.
 _SAME_PATH: Final = ("items", "contains", "then", "else")

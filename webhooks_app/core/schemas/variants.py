@@ -68,7 +68,7 @@ class Variant:
         return merged
 
     @cached_property
-    def single_value_variants(self) -> list["Variant"]:
+    def single_value_variants(self) -> list[Variant]:
         """One variant for each listed value, or just this variant if there is nothing to split."""
         if self.values is None or len(self.values) == 1:
             return [self]

@@ -32,7 +32,7 @@ class ServiceAccount:
 
     email: str
     key_id: str
-    key: "RSAPrivateKey" = field(repr=False)
+    key: RSAPrivateKey = field(repr=False)
     text: str = field(repr=False)
 
 
@@ -67,7 +67,7 @@ def _parse_object(path: str, text: object) -> dict[str, Any]:
     return data
 
 
-def _load_key(path: str, pem: str) -> "RSAPrivateKey":
+def _load_key(path: str, pem: str) -> RSAPrivateKey:
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key

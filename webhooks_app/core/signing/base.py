@@ -93,7 +93,7 @@ class SignatureScheme:
     """
 
     name: str = ""
-    label: "str | Promise" = ""
+    label: str | Promise = ""
     key_type: str = SECRET
     accepts_text_secret: bool = True
     requires_key: bool = True

@@ -44,7 +44,7 @@ def is_installed() -> bool:
     return True
 
 
-def _build_signer(key_type: str) -> "HTTPMessageSigner":
+def _build_signer(key_type: str) -> HTTPMessageSigner:
     try:
         from http_message_signatures import HTTPMessageSigner, algorithms
     except ImportError:

@@ -29,6 +29,6 @@ def convert_to_utf8(
         charset = normalize_encoding(declared.encode("ascii", "ignore").decode())
         codec = aliases.get(charset, charset)
         return data.decode(codec, "replace").encode(errors="replace") if codec in codecs else data
-    except (LookupError, RuntimeError, TypeError, ValueError):
+    except LookupError, RuntimeError, TypeError, ValueError:
         # The header is malformed, the codec is not for text, or it fails despite "replace", as ISO 2022 can.
         return data

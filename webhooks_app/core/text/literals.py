@@ -34,7 +34,7 @@ def read_literal(text: str, *, is_list: bool = False) -> Any:
         return _evaluate(ast.parse(text.strip(), mode="eval").body)
     except UnreadableValue:
         raise
-    except (ValueError, TypeError, SyntaxError, MemoryError, RecursionError):
+    except ValueError, TypeError, SyntaxError, MemoryError, RecursionError:
         raise ValueError("must be valid JSON") from None
 
 

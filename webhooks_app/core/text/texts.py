@@ -15,14 +15,14 @@ class Text(str):
     form = ""
     parts: Mapping[str, object] = {}
 
-    def with_params(self, **parts: object) -> "Text":
+    def with_params(self, **parts: object) -> Text:
         """Return a copy of the message, formatted with these parameters."""
         form = self.form or str(self)
         message = Text(form.format(**parts))
         message.form, message.parts = form, parts
         return message
 
-    def with_note(self, note: str) -> "Text":
+    def with_note(self, note: str) -> Text:
         """Return a copy that ends with a note for developers. A page translates it without the note."""
         message = Text(f"{self} ({note})")
         message.form = self.form or str(self)

@@ -79,7 +79,7 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
                 return _to_utc(_parse_local_time(match.groupdict("")), zone)
     except InvalidValue:
         raise
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidValue("", translatable("has a date, time or offset that is out of range")) from None
     if now is None:
         raise InvalidValue("", translatable("must be a time such as 2026-10-01T12:00:00Z"))
@@ -140,7 +140,7 @@ def _parse_zone(text: str | None, default: tzinfo | None) -> tzinfo | None:
     if match := _ZONE_NAME.fullmatch(text):
         try:
             return ZoneInfo(match[1])
-        except (KeyError, OSError):
+        except KeyError, OSError:
             raise InvalidValue(
                 "", translatable("has an unknown time zone; use Z or an offset such as +01:00")
             ) from None

@@ -7,14 +7,14 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from itertools import chain, product
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from uuid import UUID
 
-Row: TypeAlias = Sequence[Any]
+type Row = Sequence[Any]
 # The parameters of a statement: a mapping for `%(name)s`, or a sequence for `%s`.
-Params: TypeAlias = Mapping[str, Any] | Sequence[Any]
+type Params = Mapping[str, Any] | Sequence[Any]
 # Column names with their PostgreSQL types, and the rows.
-Table: TypeAlias = tuple[Mapping[str, str], Sequence[Row]]
+type Table = tuple[Mapping[str, str], Sequence[Row]]
 
 _PLACEHOLDER = re.compile(r"(?:([\w.]+)\s+IN\s+)?%\((\w+)\)s")
 _LOOKUP = re.compile(r"\bLOOKUP\(((?:[^()]|\([^()]*\))+)\)")
@@ -27,7 +27,7 @@ class Fragment(NamedTuple):
     params: Sequence[Any] = ()
 
     @classmethod
-    def repeat(cls, sql: str, rows: Collection[Row], separator: str = ", ") -> "Fragment":
+    def repeat(cls, sql: str, rows: Collection[Row], separator: str = ", ") -> Fragment:
         """Return one copy of `sql` for each row, with the row's values as its parameters."""
         return cls(separator.join([sql] * len(rows)), list(chain.from_iterable(rows)))
 

@@ -149,7 +149,7 @@ def parse_leniently(body: bytes) -> Any:
     """Parse JSON to find an ID and a type, even if other values are invalid. Return None on failure."""
     try:
         return json.loads(body.decode(json.detect_encoding(body), "surrogateescape"), strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -24,7 +24,7 @@ SIGNATURE_HEADER = "x-twilio-email-event-webhook-signature"
 TIMESTAMP_HEADER = "x-twilio-email-event-webhook-timestamp"
 
 
-def _decode_public_key(secret: str) -> "EllipticCurvePublicKey":
+def _decode_public_key(secret: str) -> EllipticCurvePublicKey:
     """Decode a base64 public key. Raises ValueError."""
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import load_der_public_key

@@ -76,7 +76,7 @@ def _get_ses_event_type(text: str) -> str:
         data = json.loads(text)
         event_type = data.get("eventType") or data["notificationType"]
         return f"{event_type}.{data['bounce']['bounceType']}" if event_type == "Bounce" else str(event_type)
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, RecursionError:
         return ""
 
 

@@ -58,7 +58,7 @@ class Command(AppCommand):
     def _lock(self, file: Path, entries: LockEntries) -> None:
         try:
             changes = _compare(file, _read(file) if file.exists() else {}, entries)
-        except (CommandError, OSError):
+        except CommandError, OSError:
             self.stderr.write(
                 f"Warning: {file} is damaged, so breaking changes and lost protections could not be checked. "
                 "To check them, restore it from version control and run: webhooks_schemas check"
@@ -111,5 +111,5 @@ def _read(file: Path) -> Any:
 def _compare(file: Path, locked: Any, entries: LockEntries) -> LockChanges:
     try:
         return compare_with_lock(locked, entries, conf.current().REDACT)
-    except (AttributeError, KeyError, TypeError):
+    except AttributeError, KeyError, TypeError:
         raise CommandError(f"{file} is not a schema lock file. {DAMAGE_HINT}") from None

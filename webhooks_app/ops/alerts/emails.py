@@ -8,11 +8,11 @@ import logging
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from smtplib import SMTP, SMTPRecipientsRefused
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from django.core import mail
 from django.core.mail.backends import smtp
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Exists, OuterRef
 
 from ...conf import current
 from ...core.monitoring.email_recipients import (
@@ -34,7 +34,7 @@ MAX_RETRY_SECONDS: Final = 7_200
 MAX_RETRIES_PER_RUN: Final = 20
 
 # The SMTP code and text for each rejected recipient.
-Rejections: TypeAlias = dict[str, tuple[int, bytes]]
+type Rejections = dict[str, tuple[int, bytes]]
 
 
 def send_email(message: mail.EmailMessage, endpoint: Endpoint | None = None) -> None:
@@ -75,11 +75,11 @@ def retry_deferred_emails(*, to_owners: bool, should_stop: Callable[[], bool] = 
     now = db_now(current().DATABASE)
     existing = Endpoint.objects.filter(pk=OuterRef("endpoint_id"), deleted_at=None)
     due = DeferredEmail.objects.filter(endpoint_id__isnull=not to_owners, due_at__lte=now)
-    rows = due.annotate(is_wanted=Q(endpoint_id=None) | Exists(existing)).order_by("due_at")
+    rows = due.annotate(has_endpoint=Exists(existing)).order_by("due_at")
     for row in rows[:MAX_RETRIES_PER_RUN]:
         if should_stop():
             return
-        if not row.is_wanted:
+        if to_owners and not row.has_endpoint:
             row.delete()
         elif now - row.created_at >= RETRY_PERIOD:
             row.delete()
@@ -141,8 +141,7 @@ def _select_deferred(rejections: Rejections, audience: str) -> list[str]:
 
 def _send(message: mail.EmailMessage) -> Rejections:
     """Send a message through the project's email backend, with a timeout."""
-    # Django 6.1 adds `mailers` and deprecates `get_connection()`.
-    mailer: Any = mail.mailers.default if hasattr(mail, "mailers") else mail.get_connection()
+    mailer: Any = mail.mailers.default
     if getattr(mailer, "timeout", TIMEOUT_SECONDS) is None:
         mailer.timeout = TIMEOUT_SECONDS  # By default, Django waits indefinitely.
     if not isinstance(mailer, smtp.EmailBackend):

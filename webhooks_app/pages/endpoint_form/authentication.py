@@ -60,7 +60,7 @@ def get_stored_method(form: SectionedForm[Endpoint]) -> str:
             )
         except InvalidSetting:
             raise
-        except (EncryptionError, ConfigurationError):
+        except EncryptionError, ConfigurationError:
             return ""
         scheme = str(value).removeprefix(MARKER).partition(" ")[0].lower()
         method = scheme if scheme in ("basic", "bearer") else ""

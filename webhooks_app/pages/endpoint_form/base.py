@@ -7,7 +7,7 @@ identifies an invalid argument by a path such as `headers/0/value`.
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from django import forms
 from django.http import QueryDict
@@ -29,7 +29,6 @@ Data = Mapping[str, Any]
 Values = dict[str, Any]
 Fields = dict[str, forms.Field]
 # The model of the object that a form edits.
-M = TypeVar("M")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,21 +45,21 @@ class Setting:
     other_inputs: Sequence[str] = ()
 
 
-class Section(Generic[M]):
+class Section[M]:
     """A group of fields.
 
     By default, a field reads its initial value from the model attribute of the same name, and is passed to
     the action as the argument of the same name.
     """
 
-    title: ClassVar["StrOrPromise"] = ""
+    title: ClassVar[StrOrPromise] = ""
     # The name in PORTAL_OPTIONS that enables this section, if any.
     option: ClassVar[str | None] = None
     # Whether the section concerns requests to a URL, so that pull endpoints do not have it.
     needs_url: ClassVar[bool] = False
     template_name: ClassVar[str] = "webhooks_app/forms/section.html"
 
-    def __init__(self, form: "SectionedForm[M]") -> None:
+    def __init__(self, form: SectionedForm[M]) -> None:
         self.form = form
         # The object being edited, or None on an add form.
         self.instance = form.instance
@@ -132,7 +131,7 @@ class Section(Generic[M]):
         return any(name in self.fields for name in names)
 
 
-class SectionedForm(TrimMixin, forms.Form, Generic[M]):
+class SectionedForm[M](TrimMixin, forms.Form):
     """A form that creates or updates an object through an action.
 
     Args:

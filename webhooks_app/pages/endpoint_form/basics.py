@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class DestinationSection(Section[Endpoint]):
     """The URL and the description."""
 
-    form: "EndpointForm"
+    form: EndpointForm
     template_name = "webhooks_app/forms/destination.html"
 
     def get_fields(self) -> Fields:

@@ -207,7 +207,7 @@ class RoleSection(CredentialsSection):
     title = gettext_lazy("AWS role")
     template_name = "webhooks_app/forms/role.html"
     part = "role_arn"
-    form: "EndpointForm"
+    form: EndpointForm
 
     def applies_to(self, broker: Broker) -> bool:
         """Return whether the broker is an AWS service."""

@@ -79,7 +79,7 @@ class _EventsField(forms.Field):
 class EventsSection(Section[Endpoint]):
     """The event type picker."""
 
-    form: "EndpointForm"
+    form: EndpointForm
     template_name = "webhooks_app/forms/events.html"
 
     def get_fields(self) -> Fields:

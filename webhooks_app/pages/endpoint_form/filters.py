@@ -76,7 +76,7 @@ class FilterField(TextField):
 class FiltersSection(Section[Endpoint]):
     """The payload filter and the channels."""
 
-    form: "EndpointForm"
+    form: EndpointForm
     title = gettext_lazy("Filters")
     option = "filters"
     template_name = "webhooks_app/forms/filters.html"

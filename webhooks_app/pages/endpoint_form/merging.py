@@ -21,7 +21,7 @@ from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
 from .. import submissions
-from .base import M, Section, SectionedForm, Setting, Values
+from .base import Section, SectionedForm, Setting, Values
 from .secrets import SECRET_SUFFIXES
 
 FINGERPRINTS_FIELD: Final = "initial_fingerprints"
@@ -126,7 +126,7 @@ def _list_saved_settings(section: Section[Any]) -> list[SavedSetting]:
     return [SavedSetting(section, setting) for setting in section.list_settings()]
 
 
-class MergingForm(SectionedForm[M]):
+class MergingForm[M](SectionedForm[M]):
     """An edit form that does not undo changes that were made after its page was loaded.
 
     A setting that both sides have changed gets an error. The page with that error has new fingerprints, so

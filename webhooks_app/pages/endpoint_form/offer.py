@@ -25,7 +25,7 @@ class Offer:
     schemes: Collection[str] | None = None
     policies: Collection[str] | None = None
 
-    def restrict_to(self, broker: Broker | None) -> "Offer":
+    def restrict_to(self, broker: Broker | None) -> Offer:
         """Return the choices that apply to a broker, or all of them for an HTTP endpoint."""
         if broker is None:
             return self

@@ -95,7 +95,7 @@ class OverridesSection(Section[Endpoint]):
     def apply(self, data: Data, values: Values) -> None:
         """Set or remove each override whose text has changed."""
         stored = self.instance.policy_overrides if self.instance else {}
-        overrides = values.setdefault("policy_overrides", deepcopy(stored))
+        overrides: Any = values.setdefault("policy_overrides", deepcopy(stored))
         for name, field in self._override_fields.items():
             self.form.error_fields[f"policy_overrides/{field.path}"] = name
             if data[name] == self.form.clean_initial(name):
@@ -114,7 +114,7 @@ class OverridesSection(Section[Endpoint]):
 class RetriesSection(OverridesSection):
     """The policy, the retry delays and the timeout."""
 
-    form: "EndpointForm"
+    form: EndpointForm
     title = gettext_lazy("Retries and timeout")
     option = "policy"
 

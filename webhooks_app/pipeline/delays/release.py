@@ -7,7 +7,7 @@ then, so that fan-out never has to change existing deliveries. The caller holds 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ...core.matching.debounce import Decision, Member, decide_members, get_debounce_key, infer_row_key
 from ...core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
@@ -234,7 +234,7 @@ class _Row(NamedTuple):
 
 
 # The members of each debounce key, by endpoint ID and key.
-_Members: TypeAlias = dict[tuple[int, str | None], list[_Row]]
+type _Members = dict[tuple[int, str | None], list[_Row]]
 _TIME_INDEXES: Final = [index for index, name in enumerate(_Row._fields) if name.endswith(("_at", "_until"))]
 
 

@@ -29,7 +29,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from django.db import transaction
 
@@ -40,7 +40,7 @@ from ...db.transactions import Tx, run_transaction
 from ...models import Delivery
 
 # An ordering group: the endpoint ID and the value of the `lane` column.
-Lane: TypeAlias = tuple[int, str]
+type Lane = tuple[int, str]
 
 FIFO_LANE = ""
 

@@ -34,7 +34,7 @@ class QueueItem:
     tenant_id: str | None = None
 
     @classmethod
-    def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
+    def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> QueueItem:
         """Build the item for an event at an endpoint with this ordering mode."""
         lane = get_lane(ordering, event)
         return cls(

@@ -59,7 +59,7 @@ class EventKey(NamedTuple):
     tenant_id: str | None
     environment: str
 
-    def alternate(self) -> "EventKey":
+    def alternate(self) -> EventKey:
         """Return the key to use if this ID belongs to another tenant or environment."""
         return EventKey(alternate_event_id(*self), self.tenant_id, self.environment)
 

@@ -126,7 +126,7 @@ class FanOutResult:
             return 0.0 if self.endpoint_ids else math.inf
         return 0.0 if self.lease.failed or self.lease.changes else self.lease.seconds_until_poll
 
-    def add(self, other: "FanOutResult") -> None:
+    def add(self, other: FanOutResult) -> None:
         """Add the result of another transaction to this one."""
         self.events += other.events
         self.endpoint_ids |= other.endpoint_ids
@@ -187,7 +187,7 @@ def fan_out_as_bulk(tx: Tx, entry_ids: Collection[int], now: datetime) -> None:
             for item in items:
                 item.is_bulk = True
             _, batch = _match_and_write(replace(tx, skip_locked=True), tx.alias, items, now)
-    except (OperationalError, InterfaceError):
+    except OperationalError, InterfaceError:
         raise
     except Exception as error:  # An error in one entry must not block the others.
         logger.warning("A bulk fan-out failed (%s). The workers retry its events.", type(error).__name__)

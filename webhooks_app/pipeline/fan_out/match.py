@@ -49,7 +49,7 @@ class Item:
     is_bulk: bool = False
 
     @classmethod
-    def from_entry(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
+    def from_entry(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> Item:
         """Build the item for an outbox entry whose tenant belongs to `partner_id`."""
         attributes = _get_attributes(
             type=entry.type,

@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import chain, cycle, islice
-from typing import TypeVar
 
 from ...models.delivery import BULK
 from ..memory import count_extra_bytes, count_fitting_bodies
@@ -338,7 +337,6 @@ def _find_suspects(groups: Sequence[SendGroup]) -> list[SendGroup]:
     return candidates if len(groups) > 1 else []
 
 
-T = TypeVar("T")
 # Live deliveries get 70% of the slots, retries 20% and bulk deliveries 10%. Unused slots go to the other
 # priorities. The pattern is interleaved, so that the shares still hold if a rate limit truncates it.
 PRIORITY_PATTERN = (0, 0, 1, 0, 0, 2, 0, 1, 0, 0)
@@ -349,7 +347,7 @@ def get_endpoint_read_limit(endpoint_count: int) -> int:
     return min(MAX_REQUESTS_PER_ENDPOINT, max(4, MAX_LEASE_SIZE // max(1, endpoint_count)))
 
 
-def pick_by_priority(size: int, by_priority: Sequence[Sequence[T]], offset: float) -> list[T]:
+def pick_by_priority[T](size: int, by_priority: Sequence[Sequence[T]], offset: float) -> list[T]:
     """Pick at most `size` candidates from the live, retry and bulk lists, giving each its share.
 
     `offset`, in [0, 1), sets the start in the priority pattern. With a random offset, each priority gets its
@@ -365,7 +363,7 @@ def pick_by_priority(size: int, by_priority: Sequence[Sequence[T]], offset: floa
     return list(islice(drawn, min(size, sum(map(len, by_priority)))))
 
 
-def pick_round_robin(queues: Sequence[Sequence[T]], size: int) -> list[T]:
+def pick_round_robin[T](queues: Sequence[Sequence[T]], size: int) -> list[T]:
     """Pick at most `size` items round-robin from the queues, so that no queue starves another."""
     picked: list[T] = []
     depth = 0

@@ -169,5 +169,5 @@ def _get_public_ids(model: type[Endpoint] | type[Event], keys: Collection[int]) 
     try:
         rows = model._default_manager.using(current().DATABASE).filter(pk__in=keys)
         return dict(rows.values_list("pk", "public_id"))
-    except (DatabaseError, InterfaceError):
+    except DatabaseError, InterfaceError:
         return {key: str(key) for key in keys}

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, check_patterns, matches
 from ...core.validation import InvalidValue
@@ -75,8 +75,7 @@ class FannedOut:
         return json.loads(bytes(body))["data"] if body else None
 
 
-Listener: TypeAlias = Callable[[FannedOut], object]
-L = TypeVar("L", bound=Listener)
+type Listener = Callable[[FannedOut], object]
 
 
 class _Registration(NamedTuple):
@@ -110,7 +109,7 @@ class Call(NamedTuple):
 _listeners: list[_Registration] = []
 
 
-def on_event(*patterns: str) -> Callable[[L], L]:
+def on_event[L: Listener](*patterns: str) -> Callable[[L], L]:
     """Register a function to call after each matching event is fanned out.
 
     Without patterns, all events match.
@@ -151,7 +150,7 @@ def list_listener_names() -> list[str]:
     return [listener.name for listener in _listeners]
 
 
-def store_calls(tx: Tx, events: Sequence["PlannedEvent"], now: datetime) -> bool:
+def store_calls(tx: Tx, events: Sequence[PlannedEvent], now: datetime) -> bool:
     """Store the calls for events whose fan-out ends in this batch, and return whether there are any.
 
     Call this before the batch's deliveries are written.

@@ -28,7 +28,7 @@ Attributes = Mapping[str, str | float]
 
 
 @contextmanager
-def trace_emit(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
+def trace_emit(drafts: Sequence[Draft]) -> Iterator[Sequence[Draft]]:
     """Open a span for an `emit()` call, and yield the drafts with its `traceparent`."""
     attributes: dict[str, str | int] = {"webhook.events": len(drafts)}
     if len({each.type for each in drafts}) == 1:
@@ -100,14 +100,14 @@ class SafeSpan:
 
 
 @cache
-def _tracer() -> "Tracer":
+def _tracer() -> Tracer:
     from opentelemetry import trace
 
     return trace.get_tracer("webhooks_app", __version__)
 
 
 @lru_cache(maxsize=1024)
-def _extract_context(traceparent: str) -> "Context":
+def _extract_context(traceparent: str) -> Context:
     """Return the context of a span in another process. An invalid `traceparent` gives an empty context."""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 

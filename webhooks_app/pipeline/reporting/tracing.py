@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def trace_fan_out(
-    entry: "Entry", *, deliveries: int = 0, started_ns: int | None = None, error: str = ""
+    entry: Entry, *, deliveries: int = 0, started_ns: int | None = None, error: str = ""
 ) -> None:
     """Record a span for an event's fan-out. `started_ns` is a Unix timestamp in nanoseconds."""
     attributes: Attributes = {
@@ -102,7 +102,7 @@ def _start_attempt_span(
 
 
 def trace_failures(
-    deliveries: Collection["FailedDelivery"],
+    deliveries: Collection[FailedDelivery],
     endpoints: Mapping[int, str],
     events: Mapping[int, str],
     now: datetime,

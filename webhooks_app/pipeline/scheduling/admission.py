@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import TypeVar
 
 from ...core.json import stored_json
 from ...core.matching.subscriptions import FIFO
@@ -20,7 +19,6 @@ from ...core.retries.rate import Rate
 from ...core.retries.retry import count_held_seconds
 from ...models import EndpointState
 
-K = TypeVar("K", bound=Hashable)
 # The (tenant ID, partner ID) that owns an endpoint. The two IDs are None for a platform endpoint.
 EndpointOwner = tuple[str | None, str | None]
 
@@ -233,7 +231,7 @@ def _count_open_bytes(extra_bytes: int) -> int:
     return SLOT_BYTES + extra_bytes + (LARGE_CONNECTION_BYTES if extra_bytes else 0)
 
 
-def _subtract(counts: Counter[K], key: K, amount: int) -> None:
+def _subtract[K: Hashable](counts: Counter[K], key: K, amount: int) -> None:
     """Lower a count, and drop it at zero, so that a counter does not grow with every endpoint."""
     counts[key] -= amount
     if not counts[key]:
@@ -265,7 +263,7 @@ class MemoryBudget:
     extra_bytes_by_endpoint: Counter[int] = field(default_factory=Counter)
 
     @classmethod
-    def for_slots(cls, slots: int) -> "MemoryBudget":
+    def for_slots(cls, slots: int) -> MemoryBudget:
         """Return the budget of an idle worker. Each slot beyond the default number adds to it."""
         added_bytes = max(0, slots - DEFAULT_SLOTS) * SLOT_BYTES
         return cls(
@@ -305,7 +303,7 @@ class MemoryBudget:
             _subtract(self.extra_bytes_by_owner, endpoint.slot_owner, extra_bytes)
             _subtract(self.extra_bytes_by_endpoint, endpoint.endpoint_id, extra_bytes)
 
-    def copy(self) -> "MemoryBudget":
+    def copy(self) -> MemoryBudget:
         """Return an independent copy."""
         return replace(
             self,
@@ -344,7 +342,7 @@ class Capacity:
     memory: MemoryBudget = field(default_factory=MemoryBudget)
 
     @classmethod
-    def for_worker(cls, slots: int) -> "Capacity":
+    def for_worker(cls, slots: int) -> Capacity:
         """Return the capacity of an idle worker."""
         return cls(
             slots,
@@ -413,7 +411,7 @@ class Capacity:
             _subtract(self.slow_used_by_owner, endpoint.slot_owner, 1)
             _subtract(self.slow_used_by_endpoint, endpoint.endpoint_id, 1)
 
-    def copy(self) -> "Capacity":
+    def copy(self) -> Capacity:
         """Return an independent copy, so that a retried lease transaction starts with the same capacity."""
         return replace(
             self,

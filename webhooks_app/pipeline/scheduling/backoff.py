@@ -7,7 +7,7 @@ earlier, which is harmless.
 import logging
 import time
 from collections.abc import Callable, Collection, Hashable, Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ...core.retries.retry import backoff
 from ...db import transactions
@@ -29,16 +29,13 @@ MAX_DELAY_SECONDS = 30.0
 # multiple of the time that the call took.
 DELAY_PER_BLOCKED_SECOND = 10
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-
 
 class _Failure(NamedTuple):
     since: float
     retry_at: float
 
 
-class Backoff(Generic[K]):
+class Backoff[K: Hashable]:
     """Tracks the keys, usually tenant IDs, for which one step of the pipeline has failed recently."""
 
     def __init__(self, step: str, *, min_delay: float = 1.0) -> None:
@@ -65,7 +62,7 @@ class Backoff(Generic[K]):
         self._failures[key] = _Failure(since, now + delay)
         return delay
 
-    def look_up(self, alias: str, keys: Iterable[K], lookup: Callable[[K], V]) -> dict[K, V]:
+    def look_up[V](self, alias: str, keys: Iterable[K], lookup: Callable[[K], V]) -> dict[K, V]:
         """Return `lookup(key)` by key, omitting postponed keys and those for which the TENANCY class fails.
 
         The lookups run in a savepoint, so that a failed query in the TENANCY class does not abort the

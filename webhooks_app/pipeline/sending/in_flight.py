@@ -237,7 +237,7 @@ class InFlight:
             while results:
                 try:
                     self._record_one(results[0], alias)
-                except (OperationalError, InterfaceError, ResultsNotRecordedError):
+                except OperationalError, InterfaceError, ResultsNotRecordedError:
                     raise
                 except Exception:  # The next result may be valid.
                     rejected.append(results[0])
@@ -251,7 +251,7 @@ class InFlight:
     def _record_one(self, send_result: SendResult, alias: str) -> None:
         try:
             (recorded,) = record_results(alias, {self.lease: [send_result]})
-        except (DataError, IntegrityError):
+        except DataError, IntegrityError:
             (recorded,) = record_results(alias, {self.lease: [_strip_response(send_result)]})
         announce.report_recorded(recorded, self.lease.now(time.monotonic()))
         if recorded.unrecorded:

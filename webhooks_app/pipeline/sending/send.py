@@ -180,7 +180,7 @@ def can_render(
         try:
             resolved = run_steps(resolve_config(config, prepared.message.timestamp), post)
             signing.sign_message(resolved, prepared.message)
-        except (CredentialError, ExtensionError, SigningError):
+        except CredentialError, ExtensionError, SigningError:
             return False
     return True
 

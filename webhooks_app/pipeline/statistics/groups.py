@@ -27,7 +27,7 @@ class Group(NamedTuple):
     http_status: int
     latency: int
 
-    def without_details(self) -> "Group":
+    def without_details(self) -> Group:
         """Return the group without the values that a customer can choose freely."""
         return self._replace(event_type="", http_status=0)
 

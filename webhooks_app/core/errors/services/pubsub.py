@@ -34,5 +34,5 @@ def classify_response(status: int | None, body: bytes) -> tuple[str, str]:
     try:
         error = json.loads(body)["error"]
         return ERRORS.classify(error["status"], error.get("message", ""))
-    except (KeyError, TypeError, ValueError, RecursionError):
+    except KeyError, TypeError, ValueError, RecursionError:
         return _ERRORS_BY_STATUS.get(status or 0, "unavailable"), str(status)

@@ -1,3 +1,5 @@
+import os
+
 from django.apps import AppConfig, apps
 from django.conf import settings
 
@@ -9,4 +11,4 @@ class CrmConfig(AppConfig):
         if apps.is_installed("webhooks_app"):
             from webhooks_app import connect_django_webhook_models
 
-            connect_django_webhook_models(settings.DJANGO_WEBHOOK["MODELS"])
+            connect_django_webhook_models(settings.DJANGO_WEBHOOK["MODELS"], fork="FORK" in os.environ)

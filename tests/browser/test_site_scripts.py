@@ -10,10 +10,11 @@ from webhooks_app import create_portal_link
 PACKAGES = ROOT / "tests" / "node" / "node_modules"
 TURBO = "@hotwired/turbo/dist/turbo.es2017-umd.js"
 HTMX = "htmx.org/dist/htmx.js"
+HTMX_2 = "htmx2/dist/htmx.js"
 DOCUMENT = """<!doctype html>
 <html lang="en">
 <head><title>Shop</title><script src="/site.js" defer></script>{head}</head>
-<body hx-boost="true"><a href="/home/">Home</a><main>{content}</main></body>
+<body hx-boost="true" hx-boost:inherited="true"><a href="/home/">Home</a><main>{content}</main></body>
 </html>"""
 LAYOUT = DOCUMENT.format(head="{{ portal.head }}", content="{{ portal.navigation }}{{ portal.content }}")
 HOME = DOCUMENT.format(head="", content='<h1>Shop</h1><a href="/portal/">Webhooks</a>')
@@ -54,7 +55,7 @@ def fill_endpoint_form(page, scene):
     page.get_by_role("checkbox", name="All events").check()
 
 
-@pytest.mark.parametrize("library", [TURBO, HTMX], ids=["turbo", "htmx"])
+@pytest.mark.parametrize("library", [TURBO, HTMX, HTMX_2], ids=["turbo", "htmx", "htmx2"])
 def test_customer_sees_the_secret(open_portal, scene, library):
     page = open_portal(read_package(library))
     load_page_with(page, "link", "Add endpoint", "Add endpoint")

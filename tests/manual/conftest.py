@@ -40,7 +40,7 @@ def run_example(settings, monkeypatch, tmp_path):
 
     def run(page, text, *, after=None):
         example = find_example(page, text)
-        module = after or ModuleType((example.path or "example").removesuffix(".py").replace("/", "."))
+        module = after or example.create_module()
         if example.path == "settings.py":
             module.WEBHOOKS = dict(settings.WEBHOOKS)
             example.run(vars(module))

@@ -4,6 +4,8 @@ import json
 import re
 import textwrap
 from dataclasses import dataclass
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import module_from_spec
 from pathlib import Path
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -30,6 +32,11 @@ class Example:
         """The file that a comment in the first line names, or None."""
         comment = FILE_COMMENT.match(self.source)
         return comment and comment[1]
+
+    def create_module(self):
+        """Return an empty module for the block. Without a loader, a traceback would cause a warning."""
+        name = (self.path or "example").removesuffix(".py").replace("/", ".")
+        return module_from_spec(ModuleSpec(name, SourceFileLoader(name, str(DOCS / self.page))))
 
     def run(self, namespace):
         """Execute the block in a dictionary. A traceback shows the page and its line numbers."""

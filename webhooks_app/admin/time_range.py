@@ -61,6 +61,7 @@ class RangeFilter(admin.ListFilter):
     # The changelist's template renders the form.
     template = "admin/webhooks_app/no_filter.html"
     parameters: Final = (*RANGE_PARAMETERS, "tenant")
+    parameter_name = None  # django-unfold requires this attribute.
 
     def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:
         super().__init__(request, params, model, model_admin)

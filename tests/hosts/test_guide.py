@@ -55,7 +55,11 @@ EXISTING_SITE = {
     "templates/registration/login.html": '<form method="post">{% csrf_token %}{{ form }}</form>',
 }
 EXISTING_PRODUCTION = {
-    "config/settings.py": 'DEBUG = False\nALLOWED_HOSTS = ["www.example.com"]\nSTATIC_ROOT = "static"\n',
+    "config/settings.py": (
+        'DEBUG = False\nALLOWED_HOSTS = ["www.example.com"]\nSTATIC_ROOT = "static"\n'
+        'MAILERS = {"default": {"BACKEND": "django.core.mail.backends.smtp.EmailBackend", '
+        '"OPTIONS": {"host": "127.0.0.1"}}}\n'
+    ),
 }
 EXISTING_CELERY = {
     "config/__init__.py": "from .celery import app as celery_app\n",

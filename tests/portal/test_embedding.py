@@ -27,9 +27,7 @@ def test_a_link_opens_one_customers_pages_once(service: Api) -> None:
     assert "Mine" in page.content.decode()
     assert other.public_id not in page.content.decode()
     cookie = client.cookies["webhooks_portal"].OutputString()
-    assert all(
-        word in cookie for word in ("HttpOnly", "Secure", "SameSite=None; Partitioned", "Path=/portal/")
-    )
+    assert {"HttpOnly", "Secure", "SameSite=None", "Partitioned", "Path=/portal/"} <= set(cookie.split("; "))
     assert enter(url)[1].status_code == 403, "a link works only once"
     fresh = link(service).rstrip("/")
     for altered in (f"{fresh}x/", f"{fresh[:-1]}/", f"{fresh.swapcase()}/", f"{fresh}%00/"):

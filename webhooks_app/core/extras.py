@@ -8,7 +8,7 @@ from typing import Final
 
 # The pip requirement of each extra.
 REQUIREMENTS: Final = {
-    "aws": "botocore>=1.36,<2",
+    "aws": "botocore>=1.41,<2",
     "curl": "pycurl>=7.48,<8",
     "kafka": "kafka-python[crc32c,lz4,snappy,zstd]>=3.0.12,<3.1",
     "nats": "nats-py>=2.15,<2.18",
@@ -16,7 +16,7 @@ REQUIREMENTS: Final = {
     "postgres": "psycopg[binary]>=3.3.6,<4",
     "prometheus": "prometheus-client>=0.15,<1",
     "pubsub": "pyjwt>=2.8,<3",
-    "rabbitmq": "amqp>=5.1.1,<6",
+    "rabbitmq": "amqp>=5.3.1,<6",
     "rfc9421": "http-message-signatures>=3,<4",
     "schemas": "jsonschema-rs>=0.35,<1",
 }

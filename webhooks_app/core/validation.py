@@ -1,11 +1,6 @@
 """The validation error that core modules raise, and shared validators."""
 
-from typing import TYPE_CHECKING
-
-from .text.texts import translatable
-
-if TYPE_CHECKING:
-    from django.utils.functional import Promise
+from .text.texts import MaybeLazy, translatable
 
 
 class InvalidValue(ValueError):
@@ -17,7 +12,7 @@ class InvalidValue(ValueError):
         nearest: The closest valid value, if there is one.
     """
 
-    def __init__(self, path: str, message: str | Promise, *, nearest: object = None) -> None:
+    def __init__(self, path: str, message: MaybeLazy, *, nearest: object = None) -> None:
         super().__init__(path, message)
         self.path = path
         # A project's destination can pass a lazy translation.

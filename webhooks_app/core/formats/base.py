@@ -5,14 +5,12 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..events.relay import DATA_ENCODING, NO_DATA, OCTET_STREAM, restore_bytes
 from ..events.versions import PinnedVersions
 from ..extensions import NO_ENDPOINT, EndpointInfo
-
-if TYPE_CHECKING:
-    from django.utils.functional import Promise
+from ..text.texts import MaybeLazy
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
@@ -193,7 +191,7 @@ class BodyFormat:
     """
 
     name: str = ""
-    label: str | Promise = ""
+    label: MaybeLazy = ""
     uses_endpoint: bool = True
     marks_replays: bool = False
     has_secret_url: bool = False

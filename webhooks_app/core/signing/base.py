@@ -3,13 +3,11 @@
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ..extensions import NO_ENDPOINT, EndpointInfo
+from ..text.texts import MaybeLazy
 from .keys import SECRET, Key
-
-if TYPE_CHECKING:
-    from django.utils.functional import Promise
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -93,7 +91,7 @@ class SignatureScheme:
     """
 
     name: str = ""
-    label: str | Promise = ""
+    label: MaybeLazy = ""
     key_type: str = SECRET
     accepts_text_secret: bool = True
     requires_key: bool = True

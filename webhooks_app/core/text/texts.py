@@ -2,6 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
+
+# An alias is evaluated lazily, so signatures that use it can be inspected without importing Django.
+type MaybeLazy = str | Promise
 
 
 class Text(str):

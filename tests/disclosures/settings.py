@@ -11,7 +11,7 @@ ROOT_URLCONF = "tests.disclosures.urls"
 ALLOWED_HOSTS = ["testserver", "beta.testserver"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 LOGGING_CONFIG = None
 WEBHOOKS = {"QUEUE": "poll"}
 

@@ -15,7 +15,7 @@ from tests.settings import INSTALLED_APPS
 INSTALLED_APPS = [*INSTALLED_APPS, "shop"]
 ROOT_URLCONF = "shop.urls"
 FORCE_SCRIPT_NAME = {script_name!r}
-EMAIL_BACKEND = "shop.urls.PrintingBackend"
+MAILERS = {{"default": {{"BACKEND": "shop.urls.PrintingBackend"}}}}
 WEBHOOKS["SITE_URL"] = {site_url!r}
 WEBHOOKS["OWNER_EMAILS"] = "shop.urls.get_owner_emails"
 WEBHOOKS["ALERT_EMAILS"] = ["ops@example.com"]

@@ -8,14 +8,12 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..core.http.headers import DELIVERY_ID, ENDPOINT_ID, ID
 from ..core.text.trimming import trim
 from ..scrubbing import protect_error_reports
-
-if TYPE_CHECKING:
-    from ..core.proofs.verification import Received
+lazy from ..core.proofs.verification import Received
 
 
 def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> Received:

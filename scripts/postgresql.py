@@ -21,7 +21,7 @@ from scripts.servers.processes import ServerError
 from scripts.suites import POSTGRESQL
 
 # The major version and the locale of each server.
-SERVERS = ((14, DEFAULT_LOCALE), (18, "en_US.UTF-8"))
+SERVERS = ((15, DEFAULT_LOCALE), (18, "en_US.UTF-8"))
 DESCRIBE_SQL = """SELECT current_setting('server_version_num')::int / 10000, datcollate
 FROM pg_database WHERE datname = current_database()"""
 

@@ -83,7 +83,7 @@ jobs:
         run: |
           apt-get install --yes --no-install-recommends postgresql-common
           /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
-          apt-get install --yes --no-install-recommends postgresql-14 postgresql-18
+          apt-get install --yes --no-install-recommends postgresql-15 postgresql-18
       - name: Install Go, which is too old in Debian
         if: matrix.part == 'customers'
         uses: actions/setup-go@v6

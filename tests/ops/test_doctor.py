@@ -194,9 +194,8 @@ def levels(findings: Iterable[Finding]) -> list[Level]:
 @pytest.mark.parametrize(
     ("version", "isolation", "replica", "bad"),
     [
-        ((14, 0), "read committed", False, []),
+        ((15, 0), "read committed", False, []),
         ((18, 1), "repeatable read", False, [Level.WARNING]),
-        ((13, 9), "read committed", False, [Level.FAILED]),
         ((15, 0), "read committed", True, [Level.FAILED]),
     ],
 )
@@ -207,9 +206,8 @@ def test_postgresql_problems(version, isolation, replica, bad):
 @pytest.mark.parametrize(
     ("version", "journal", "mode", "bad"),
     [
-        ((3, 35, 0), "wal", "IMMEDIATE", []),
+        ((3, 37, 0), "wal", "IMMEDIATE", []),
         ((3, 40, 0), "memory", "exclusive", []),
-        ((3, 34, 9), "wal", "IMMEDIATE", [Level.FAILED]),
         ((3, 40, 0), "delete", "None", [Level.WARNING, Level.WARNING]),
     ],
 )

@@ -60,8 +60,6 @@ class Workload:
 @pytest.fixture(autouse=True)
 def _prefer_indexes(transactional_db):
     """Rule out the full scans that suit small tables. `test_plans.py` checks the planner's own choices."""
-    if connection.pg_version < 150_000:
-        pytest.skip("not run, optional: counting rows (PostgreSQL 15)")
     with connection.cursor() as cursor:
         cursor.execute("SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_hashjoin = off")
         cursor.execute("SET enable_indexonlyscan = off")  # `count_work()` cannot count their rows.

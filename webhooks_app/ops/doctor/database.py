@@ -19,8 +19,6 @@ from .finding import Finding, failed, ok, warning
 from .mysql import inspect_mysql
 
 APP_LABEL = "webhooks_app"
-MIN_POSTGRESQL_VERSION = (14, 0)
-MIN_SQLITE_VERSION = (3, 35)
 CLOCK_SKEW_WARNING_THRESHOLD = timedelta(seconds=2)
 # Standard Webhooks receivers reject timestamps that are off by more than five minutes. The check fails well
 # before the clocks are that far apart.
@@ -79,7 +77,7 @@ def _report_unsupported(subject: str, connection: Any) -> Iterator[Finding]:
     yield failed(
         subject,
         f"{connection.vendor} is not supported",
-        "Use PostgreSQL 14 or newer, or SQLite 3.35 or newer.",
+        "Use PostgreSQL or SQLite.",
     )
 
 
@@ -99,13 +97,8 @@ def _inspect_postgresql(subject: str, connection: Any) -> Iterator[Finding]:
 def check_postgresql(
     subject: str, version: tuple[int, int], isolation: str, *, replica: bool
 ) -> Iterator[Finding]:
-    """Check a PostgreSQL server's version, isolation level and replica status."""
-    if version < MIN_POSTGRESQL_VERSION:
-        yield failed(
-            subject, f"PostgreSQL {version[0]} is not supported", "Upgrade to PostgreSQL 14 or newer."
-        )
-    else:
-        yield ok(subject, f"PostgreSQL {version[0]}.{version[1]}, reachable")
+    """Check a PostgreSQL server's isolation level and replica status."""
+    yield ok(subject, f"PostgreSQL {version[0]}.{version[1]}, reachable")
     if replica:
         yield failed(subject, "is a read-only replica", "Point the alias at the primary server.")
     if isolation == "read committed":
@@ -126,16 +119,9 @@ def _inspect_sqlite(subject: str, connection: Any) -> Iterator[Finding]:
 
 
 def check_sqlite(subject: str, version: tuple[int, ...], journal: str, mode: str) -> Iterator[Finding]:
-    """Check SQLite's version, journal mode and transaction mode."""
+    """Check SQLite's journal mode and transaction mode."""
     version_text = ".".join(map(str, version))
-    if version < MIN_SQLITE_VERSION:
-        yield failed(
-            subject,
-            f"SQLite {version_text} is not supported",
-            "Use a Python build with SQLite 3.35 or newer.",
-        )
-    else:
-        yield ok(subject, f"SQLite {version_text}, reachable; suitable for a single machine only")
+    yield ok(subject, f"SQLite {version_text}, reachable; suitable for a single machine only")
     if journal not in ("wal", "memory"):
         fix = 'Set OPTIONS["init_command"] = "PRAGMA journal_mode=WAL;".'
         yield warning(subject, f"journal mode is {journal}: readers and writers block each other", fix)

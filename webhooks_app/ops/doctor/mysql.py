@@ -6,8 +6,6 @@ from typing import Any
 from ...db.mysql.schema import MODELS, get_collation
 from .finding import Finding, failed, ok, warning
 
-MIN_VERSIONS = {"MySQL": (8, 0, 17), "MariaDB": (10, 5)}
-
 _READ_SETTINGS = """
     SHOW VARIABLES
     WHERE Variable_name IN (
@@ -27,11 +25,8 @@ _READ_COLLATIONS = """
 
 
 def inspect_mysql(subject: str, connection: Any) -> Iterator[Finding]:
-    """Check the server's version and settings, and the outbox tables."""
+    """Check the server's settings and the outbox tables."""
     server = f"{connection.display_name} {'.'.join(map(str, connection.mysql_version))}"
-    if connection.mysql_version < MIN_VERSIONS[connection.display_name]:
-        yield failed(subject, f"{server} is not supported", "Upgrade to MySQL 8.0.17 or MariaDB 10.5.")
-        return
     yield ok(subject, f"{server}, reachable")
     with connection.cursor() as cursor:
         cursor.execute(_READ_SETTINGS)

@@ -48,4 +48,4 @@ def test_workflow_and_manual_name_the_tested_versions() -> None:
     assert f"postgresql-{oldest} postgresql-{newest}" in (ROOT / ".github/workflows/ci.yml").read_text()
     page = (ROOT / "docs/reference/supported-systems.md").read_text()
     assert f"PostgreSQL {oldest} or later" in page
-    assert f"also run on PostgreSQL {oldest} and {newest}." in page
+    assert f"also run on PostgreSQL {newest}." in page

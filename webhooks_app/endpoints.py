@@ -21,7 +21,7 @@ from django.views.decorators.debug import sensitive_variables
 from .actions.access import visible
 from .actions.access.actor import WEBHOOKS_READ, Actor, require
 from .actions.deliveries.attempt import send_test
-from .actions.deliveries.pull import acknowledge, pull_messages
+from .actions.deliveries.pull import acknowledge, extend_deadlines, pull_messages, report_failures
 from .actions.deliveries.replay import Replayed
 from .actions.deliveries.replay import replay as replay_events
 from .actions.endpoints import fields, keys, lifecycle, pins
@@ -65,8 +65,10 @@ __all__ = [
     "create_pull",
     "delete",
     "dismiss_missed",
+    "extend",
     "get",
     "list",
+    "nack",
     "pause",
     "pin",
     "pin_subscribers",
@@ -250,6 +252,30 @@ def pull(
 def ack(endpoint: EndpointRef, ids: Collection[str], *, actor: Actor = SYSTEM_ACTOR) -> Sequence[str]:
     """Mark pulled messages as delivered, and return the IDs of those that this call changed."""
     return acknowledge(actor, get(endpoint, actor=actor), to_plain_value(ids))
+
+
+def nack(
+    endpoint: EndpointRef, lease_ids: Collection[str], *, reason: str = "", actor: Actor = SYSTEM_ACTOR
+) -> Sequence[str]:
+    """Report that pulled messages have failed, and return the lease IDs that this call has ended.
+
+    The events follow the retry schedule, and their deliveries' pages show the reason.
+    """
+    return report_failures(actor, get(endpoint, actor=actor), to_plain_value(lease_ids), reason=reason)
+
+
+def extend(
+    endpoint: EndpointRef,
+    lease_ids: Collection[str],
+    *,
+    seconds: int | None = None,
+    actor: Actor = SYSTEM_ACTOR,
+) -> Sequence[str]:
+    """Keep pulled messages for `seconds` from now, and return the lease IDs that last that long.
+
+    The default is PULL_ACK_SECONDS. No lease lasts longer than an hour after its pull.
+    """
+    return extend_deadlines(actor, get(endpoint, actor=actor), to_plain_value(lease_ids), seconds=seconds)
 
 
 @sensitive_variables()

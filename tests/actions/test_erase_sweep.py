@@ -216,6 +216,7 @@ def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[...,
         "deliveries": Delivery.objects.get(endpoint=endpoint, state="pending").public_id,
         "jobs": rows.job(endpoint).public_id,
         **dict.fromkeys(("pullEvents", "acknowledgeEvents", "rotatePullToken"), pull.public_id),
+        **dict.fromkeys(("reportFailedEvents", "extendEventDeadlines"), pull.public_id),
     }
     # The other operations use the examples in the OpenAPI document.
     bodies = {

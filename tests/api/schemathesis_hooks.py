@@ -26,7 +26,7 @@ LEFT: Final = 8
 KEY: Final = re.compile("[!-~](?:[ -~]{0,253}[!-~])?")
 # These methods use separate endpoints that have no pending deliveries.
 SPARED: Final = ("PATCH", "DELETE")
-PULL_ONLY: Final = ("/pull", "/ack", "/rotate-token")
+PULL_ONLY: Final = ("/pull", "/ack", "/nack", "/extend", "/rotate-token")
 NOUN: Final = re.compile(r"/v1/(\w+)/\{id\}")
 # Replacements for values that match the schema but would fail other validation.
 POSSIBLE: Final[dict[str, Any]] = {

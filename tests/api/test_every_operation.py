@@ -23,7 +23,15 @@ PATTERNS = [
     if isinstance(each, URLPattern) and hasattr(each.callback, "cls") and "^" not in str(each.pattern)
 ]
 POSTS = [call for call in ALL if call.method == "POST"]
-NOT_STORED = {"matchWebhooks", "getAwsTrustPolicy", "pullEvents", "acknowledgeEvents", "previewWebhookFilter"}
+NOT_STORED = {
+    "matchWebhooks",
+    "getAwsTrustPolicy",
+    "pullEvents",
+    "acknowledgeEvents",
+    "reportFailedEvents",
+    "extendEventDeadlines",
+    "previewWebhookFilter",
+}
 
 
 def named(call: Call) -> str:

@@ -52,6 +52,7 @@ EVENT = {
     "deliver_at": "2020-10-01T12:00:00Z",
     "environment": "live",
 }
+LEASE_ID = f"dlv_{'0' * 26}.{'0' * 32}"
 CREATE = {**WEBHOOK, "tenant_id": "a", "secret": SECRET, "environment": "live"}
 UPDATE = {**WEBHOOK, "enabled": True, "retarget_pending": True}
 REPLAY = {"since": EVENT["occurred_at"], "until": EVENT["expires_at"], "status": "dead"}
@@ -63,6 +64,8 @@ BODIES: dict[str, tuple[str, str, dict[str, Any]]] = {
     "RotateSecret": ("POST", "/webhooks/{id}/rotate-secret", {"overlap_hours": 1, "secret": SECRET}),
     "PullRequest": ("POST", "/webhooks/{id}/pull", {"limit": 5}),
     "AckRequest": ("POST", "/webhooks/{id}/ack", {"ids": ["dlv_" + "0" * 26]}),
+    "NackRequest": ("POST", "/webhooks/{id}/nack", {"lease_ids": [LEASE_ID], "reason": "No such order."}),
+    "ExtendRequest": ("POST", "/webhooks/{id}/extend", {"lease_ids": [LEASE_ID], "seconds": 5}),
     "TestWebhook": ("POST", "/webhooks/{id}/test", {"forged": True}),
     "Replay": ("POST", "/webhooks/{id}/replay", REPLAY),
     "Recover": ("POST", "/webhooks/{id}/recover", {"since": EVENT["occurred_at"]}),
@@ -112,7 +115,7 @@ def caller(api: Callable[..., Api], name: str, settings: Any) -> Api:
 
 
 def _id(where: str) -> str:
-    if where.endswith(("/pull", "/ack")):
+    if where.endswith(("/pull", "/ack", "/nack", "/extend")):
         return rows.endpoint(url=None, pull=True).public_id
     return (rows.subscription() if "subscriptions" in where else rows.endpoint()).public_id
 

@@ -58,6 +58,8 @@ NEEDS = {
     "rotatePullToken": {"change_endpoint", "view_event"},
     "pullEvents": {"change_endpoint", "view_event"},
     "acknowledgeEvents": {"change_endpoint", "view_event"},
+    "reportFailedEvents": {"change_endpoint", "view_event"},
+    "extendEventDeadlines": {"change_endpoint", "view_event"},
     "testWebhook": {"change_endpoint"},
     "replayWebhook": {"change_endpoint"},
     "recoverWebhook": {"change_endpoint"},

@@ -40,6 +40,6 @@ def test_the_error_codes_are_the_documented_ones() -> None:
     documented = """timeout dns tls connect reset redirect status_4xx status_410 status_5xx ssrf_blocked
     invalid_url invalid_response secret_unavailable token_unavailable event_unavailable
     endpoint_disabled endpoint_deleted payload_too_large
-    aborted_by_consumer worker_lost internal_error receipt_missing receipt_mismatch
+    aborted_by_consumer failed_by_consumer worker_lost internal_error receipt_missing receipt_mismatch
     unauthorized target_missing throttled unavailable refused"""
     assert set(documented.split()) == ERRORS

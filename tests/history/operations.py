@@ -77,6 +77,8 @@ UNMEASURED = {
     ),
     "It is part of the delivery path, which `tests/pipeline/test_linear_cost.py` measures.": (
         "api POST consumer-ack",
+        "api POST consumer-extend",
+        "api POST consumer-nack",
         "api POST consumer-pull",
         "command webhooks_run",
     ),

@@ -41,6 +41,9 @@ def test_commands_pull_and_acknowledge_an_event(run_example, live_server, delive
     assert Webhook(created.secret).verify(message["body"], message["headers"])["data"] == {"order_id": 7}
 
     url_assignment = pull.splitlines(keepends=True)[0]
+    for operation, key in (("extend", "extended"), ("nack", "released")):
+        script = url_assignment + find_example("howto/pull.md", f"$URL/{operation}").source
+        assert run(script, LEASE_ID=message["lease_id"])[key] == [message["lease_id"]]
     acknowledge = url_assignment + find_example("howto/pull.md", "$URL/ack").source
     assert run(acknowledge, MESSAGE_ID=message["id"])["acknowledged"] == [message["id"]]
     assert Delivery.objects.get().state == "delivered"

@@ -9,7 +9,6 @@ import os
 import re
 import subprocess
 import sys
-from collections import Counter
 from contextlib import ExitStack
 
 import pytest
@@ -31,15 +30,12 @@ def print(event_id, *values, **options):
         raise ValueError("The handler failed.")
     __builtins__.print(event_id, *values, **options)
 """
-# Each event takes this many seconds on the sample's clock, and the test does not wait for them.
+# The first event is quick, so that the consumer pulls a batch. Two others take longer than the timeout.
 TAKE_TIME = """
 import time
-elapsed = 0
-time.monotonic = lambda: elapsed
 def print(event_id, *values, **options):
-    global elapsed
-    elapsed += {seconds}
-    __builtins__.print(event_id, elapsed, **options)
+    time.sleep(5 if event_id in ("event-5", "event-6") else 0)
+    __builtins__.print(event_id, *values, **options)
 """
 
 
@@ -162,30 +158,27 @@ def test_wrong_secret_handles_nothing(consumers):
     ],
     ids=["unordered", "ordered"],
 )
-def test_failing_event_delays_only_its_ordering_group(consumers, settings, options, expected):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "PULL_ACK_SECONDS": 3_600}  # No event is offered twice.
-    consumers.create_endpoint(**options)
+def test_failing_event_delays_only_its_ordering_group(consumers, options, expected):
+    consumers.create_endpoint(policy_overrides={"waits": [3_600]}, **options)
     send(30, subjects=3)
     consumers.start(FAIL_FIRST_EVENT)
     wait_for_deliveries(len(expected))
     handled = [int(event_id.removeprefix("event-")) for event_id, _ in consumers.list_handled()]
     assert sorted(handled) == list(expected)
+    failure = Attempt.objects.get(status="failed")
+    assert (failure.error, bytes(failure.reply_body)) == ("failed_by_consumer", b"ValueError")
     for subject in range(3):
         assert [n for n in handled if n % 3 == subject] == [n for n in expected if n % 3 == subject]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seconds", [1, 5, 25])
-def test_slow_handlers_finish_each_batch_in_time(consumers, seconds):
+@pytest.mark.long
+def test_slow_handler_causes_no_repeats(consumers, settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "PULL_ACK_SECONDS": 4}
     consumers.create_endpoint()
-    send(70)
-    consumers.start(TAKE_TIME.format(seconds=seconds))
-    consumers.start(TAKE_TIME.format(seconds=seconds))
-    wait_for_deliveries(70)
-    assert sorted(event_id for event_id, _ in consumers.list_handled()) == sorted(
-        f"event-{n}" for n in range(70)
-    )
-    # The deliveries of one acknowledgment finish at the same time.
-    batch_sizes = Counter(Delivery.objects.values_list("finished_at", flat=True)).values()
-    assert max(batch_sizes) * seconds < 60
-    assert Attempt.objects.count() == 70
+    send(30)
+    consumers.start(TAKE_TIME)
+    consumers.start(TAKE_TIME)
+    wait_for_deliveries(30)
+    handled = [event_id for event_id, _ in consumers.list_handled()]
+    assert sorted(handled) == sorted(f"event-{n}" for n in range(30))
+    assert Attempt.objects.count() == 30

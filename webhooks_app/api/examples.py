@@ -12,6 +12,7 @@ from ..core.secrets.iam import build_trust_policy
 Schema = Mapping[str, Any]
 
 _ID_SUFFIX: Final = "_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
+_LEASE_ID: Final = f"dlv{_ID_SUFFIX}.0197d1798f47da7a2591a67a22090a84"
 _TIMESTAMP: Final = "2026-10-01T12:00:00.000Z"
 _WEBHOOK: Final = {"url": "https://hooks.example.com/in", "events": ["order.*"]}
 _EVENT: Final = {"type": "order.paid", "data": {"order_id": 7, "total": "12.50"}}
@@ -29,6 +30,8 @@ REQUESTS: Final[Mapping[str, Any]] = {
     "PatchedWebhookUpdate": {"events": ["order.paid"], "enabled": True},
     "PullRequest": {"limit": 100},
     "AckRequest": {"ids": [f"dlv{_ID_SUFFIX}"]},
+    "NackRequest": {"lease_ids": [_LEASE_ID], "reason": "The order does not exist yet."},
+    "ExtendRequest": {"lease_ids": [_LEASE_ID], "seconds": 120},
     "RotateSecret": {"overlap_hours": 24},
     "Replay": {"since": "2026-09-30T00:00:00Z", "status": "dead"},
     "Recover": {"since": "2026-09-30T00:00:00Z"},
@@ -54,6 +57,7 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "EventAccepted.id": f"evt{_ID_SUFFIX}",
     "Delivery.id": f"dlv{_ID_SUFFIX}",
     "PulledMessage.id": f"dlv{_ID_SUFFIX}",
+    "PulledMessage.lease_id": _LEASE_ID,
     "acknowledged": [f"dlv{_ID_SUFFIX}"],
     "pull_token": "whpull_TOKEN",
     "Attempt.id": f"att{_ID_SUFFIX}",

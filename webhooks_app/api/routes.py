@@ -39,6 +39,8 @@ ROUTES_BY_NAME: Final = {
     "webhook-delivery-recover": "v1/webhooks/<str:id>/recover",
     "consumer-pull": "v1/webhooks/<str:id>/pull",
     "consumer-ack": "v1/webhooks/<str:id>/ack",
+    "consumer-nack": "v1/webhooks/<str:id>/nack",
+    "consumer-extend": "v1/webhooks/<str:id>/extend",
     "delivery-list": "v1/deliveries",
     "delivery-bulk-retry": "v1/deliveries/bulk-retry",
     "delivery-export": "v1/deliveries/export",

@@ -1,12 +1,25 @@
 """Rules for pull endpoints, whose consumers fetch and acknowledge events instead of receiving requests.
 
-An offer is a delivery that a consumer has pulled. It is leased until it is acknowledged or times out.
+An offer is the deliveries that one pull returns. Each is leased until the consumer acknowledges it, reports
+that it failed, or lets it time out.
+
+A timeout does not show which event, if any, crashed the consumer. Deliveries that time out together are
+therefore offered again in halves, and only one that times out alone advances in its retry schedule.
+
+A consumer that was broken leaves a backlog whose offers have all shrunk. One half of an offer that contains a
+bad event always fails, so acknowledging more than one half shows that the consumer works again. The
+endpoint's credit counts these deliveries, and lets the offers grow. Each timeout resets it.
 """
 
-from collections.abc import Iterable
+import re
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from datetime import datetime, timedelta
+from math import ceil
+from typing import Final, Protocol
+from uuid import UUID
 
+from .ids import parse_delivery_id
 from .retries.policies import Policy
 
 # The `kind` of a pull endpoint.
@@ -15,12 +28,33 @@ DEFAULT_LIMIT: Final = 100
 MAX_LIMIT: Final = 250
 # The maximum total size of the bodies in one response. A single larger body is returned alone.
 MAX_RESPONSE_BYTES: Final = 4_194_304
+# An offer cannot be extended past this time after its pull. Erasures and withdrawals wait for it that long.
+MAX_HOLD_SECONDS: Final = 3_600
+# The maximum length of the reason that a consumer gives for a failure.
+MAX_REASON_LENGTH: Final = 1_000
+# With this factor, a recovering consumer gets 1, 1, 4, 20, 100 and then 250 events.
+GROWTH_FACTOR: Final = 4
 # The health warning of an endpoint that no consumer polls.
 NOT_POLLED: Final = "not_polled"
 # The detail of the `timeout` attempt that records an offer without an acknowledgment.
 NOT_ACKNOWLEDGED: Final = "not_acknowledged"
+# The error of an attempt that the consumer has reported as failed.
+FAILED_BY_CONSUMER: Final = "failed_by_consumer"
 # The detail of a test attempt, which only queues its event.
 QUEUED: Final = "queued"
+
+_LEASE_ID: Final = re.compile(r"(\w+)\.[0-9a-f]{32}")
+
+
+class Candidate(Protocol):
+    """A delivery that is ready to be offered."""
+
+    @property
+    def lane(self) -> str | None: ...
+    @property
+    def size(self) -> int: ...
+    @property
+    def max_offer_size(self) -> int | None: ...
 
 
 def adapt_policy(policy: Policy) -> Policy:
@@ -28,17 +62,62 @@ def adapt_policy(policy: Policy) -> Policy:
     return replace(policy, breaker=None, auto_disable=None)
 
 
-def get_batch_size(policy: Policy, steps: Iterable[int], limit: int) -> int:
-    """Return how many of the next deliveries to offer together. `steps` are their failed attempts.
+def choose_offer[T: Candidate](oldest: Sequence[T], *, limit: int, credit: int) -> list[T]:
+    """Return the deliveries to offer together: the first one, and those with the same `max_offer_size`.
 
-    One event may crash the consumer before it acknowledges the others. Each failure therefore halves the
-    largest batch that a delivery can be part of, and its last attempt is made alone.
+    An event that is being isolated therefore never delays new events.
     """
-    size = 0
-    for step in steps:
-        if step:
-            limit = min(limit, 1 if step >= len(policy.waits) else max(1, MAX_LIMIT >> step))
-        if size >= limit:
+    if not oldest:
+        return []
+    max_size = oldest[0].max_offer_size
+    if max_size is not None:
+        limit = min(limit, max(max_size, GROWTH_FACTOR * (credit - max_size)))
+    offer: list[T] = []
+    skipped_lanes = set()
+    total_bytes = 0
+    for delivery in oldest:
+        if delivery.max_offer_size != max_size or delivery.lane in skipped_lanes:
+            if delivery.lane is not None:
+                skipped_lanes.add(delivery.lane)
+            continue
+        total_bytes += delivery.size
+        if offer and (len(offer) >= limit or total_bytes > MAX_RESPONSE_BYTES):
             break
-        size += 1
-    return size
+        offer.append(delivery)
+    return offer
+
+
+def halve_offer(size: int) -> int:
+    """Return the `max_offer_size` of deliveries after this many have timed out together."""
+    return ceil(size / 2)
+
+
+def spend_credit(credit: int, offered: Sequence[Candidate]) -> int:
+    """Return the credit after a pull. If the consumer crashes, its next offer is small again."""
+    count = _count_halved(offered)
+    return max(credit, 0) - count if count else credit
+
+
+def earn_credit(credit: int, acknowledged: Sequence[Candidate]) -> int:
+    """Return the credit after an acknowledgment, which also returns what the pull has spent."""
+    return min(credit + 2 * _count_halved(acknowledged), 2 * MAX_LIMIT)
+
+
+def _count_halved(deliveries: Sequence[Candidate]) -> int:
+    return sum(delivery.max_offer_size is not None for delivery in deliveries)
+
+
+def extend_deadline(deadline: datetime, *, requested: datetime, offered_at: datetime) -> datetime:
+    """Return an offer's new deadline, which is never earlier than its current one."""
+    return max(deadline, min(requested, offered_at + timedelta(seconds=MAX_HOLD_SECONDS)))
+
+
+def format_lease_id(delivery_id: str, token: UUID) -> str:
+    """Return the ID of a delivery's lease in the offer with this token."""
+    return f"{delivery_id}.{token.hex}"
+
+
+def parse_lease_id(lease_id: str) -> int | None:
+    """Return the primary key of a lease's delivery, or None if the text is not a lease ID."""
+    match = _LEASE_ID.fullmatch(lease_id)
+    return parse_delivery_id(match[1]) if match else None

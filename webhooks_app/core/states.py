@@ -65,6 +65,7 @@ ERRORS: frozenset[str] = frozenset(
         "endpoint_deleted",
         "payload_too_large",
         "aborted_by_consumer",
+        "failed_by_consumer",
         "worker_lost",
         "internal_error",
         "receipt_missing",

@@ -204,6 +204,7 @@ def run_transaction[T](
     durable: bool = True,
     skip_locked: bool = False,
     batched: bool = False,
+    retry_lock_timeout: bool = True,
 ) -> T:
     """Run `work(tx)` in a transaction and return its result.
 
@@ -215,6 +216,7 @@ def run_transaction[T](
         skip_locked: Wait only briefly for locks. After a lock timeout, retry with `tx.skip_locked` set, so
             that one locked row does not delay the work on the other rows.
         batched: Queue statements until a result is needed, to save round trips. See `db.batching`.
+        retry_lock_timeout: Pass False in frequent web requests, which would otherwise occupy every thread.
 
     Raises:
         DatabaseError: The error is not transient, or the last retry failed.
@@ -225,10 +227,11 @@ def run_transaction[T](
         try:
             return run(skip_locked=had_lock_timeout)
         except (OperationalError, InterfaceError, InternalError) as error:
-            if not is_transient_error(alias, error):
+            is_lock_timeout = sqlstate(error) == _LOCK_NOT_AVAILABLE
+            if not is_transient_error(alias, error) or (is_lock_timeout and not retry_lock_timeout):
                 raise
             close_if_broken(alias, error)
-            had_lock_timeout = had_lock_timeout or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
+            had_lock_timeout = had_lock_timeout or (skip_locked and is_lock_timeout)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(delay)
     return run(skip_locked=had_lock_timeout)

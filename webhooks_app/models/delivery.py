@@ -64,6 +64,10 @@ class Delivery(models.Model):
     due_at = models.DateTimeField(null=True)
     lease_token = models.UUIDField(null=True)
     lease_until = models.DateTimeField(null=True)
+    # When a pull endpoint's consumer last pulled the delivery. None if that was not recorded.
+    offered_at = models.DateTimeField(null=True)
+    # After a timeout at a pull endpoint, half the number of deliveries that timed out together.
+    max_offer_size = models.SmallIntegerField(null=True)
     attempts = models.PositiveIntegerField(default=0)
     # The index of the next delay in the policy's retry schedule.
     step = models.PositiveSmallIntegerField(default=0)
@@ -283,6 +287,11 @@ class Attempt(TolerantJsonModel):
     def is_test(self) -> bool:
         """Whether the attempt sent a test event or an example."""
         return self.trigger in (self.Trigger.TEST, self.Trigger.FORGED)
+
+    @property
+    def is_acknowledgment(self) -> bool:
+        """Whether the attempt records that a pull endpoint's consumer has acknowledged the event."""
+        return not (self.error or self.http_status or self.is_test) and self.endpoint.pull
 
     @property
     def batch_public_id(self) -> str | None:

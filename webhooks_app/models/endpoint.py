@@ -321,6 +321,8 @@ class EndpointState(models.Model):
     last_success_at = models.DateTimeField(null=True)
     tested_at = models.DateTimeField(null=True, help_text="When the last successful test started.")
     polled_at = models.DateTimeField(null=True, help_text="When a consumer last pulled events.")
+    # Lets the offers of a pull endpoint grow again after timeouts. See `core.pull`.
+    offer_credit = models.SmallIntegerField(default=0, db_default=0)
     ignored_at = models.DateTimeField(
         null=True, help_text="Failures that started before this time are not reported."
     )

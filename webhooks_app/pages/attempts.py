@@ -121,9 +121,9 @@ def describe_attempt(
         )
         cause = advisor.advise(cause, attempt.endpoint, request)
     summary = str(ERROR_LABELS.get(attempt.error, attempt.error))
-    # An attempt that succeeded without an HTTP status went to a broker or an object store.
+    # An attempt that succeeded without an HTTP status was pulled, or went to a broker or an object store.
     if not attempt.error and attempt.http_status is None:
-        summary = gettext("Stored")
+        summary = gettext("Acknowledged") if attempt.is_acknowledgment else gettext("Stored")
     if attempt.http_status:
         summary = texts.isolate_bidi(format_status(attempt.http_status))
     if not may_read:

@@ -68,6 +68,7 @@ ERROR_LABELS = {
     "receipt_missing": _("No receipt"),
     "receipt_mismatch": _("Receipt mismatch"),
     "aborted_by_consumer": _("Event permanently rejected"),
+    "failed_by_consumer": _("Failed in the consumer"),
     "payload_too_large": _("Event is too large"),
     "event_unavailable": _("Event is no longer stored"),
     "endpoint_disabled": _("Endpoint was disabled"),

@@ -72,6 +72,7 @@ class ClaimedDelivery:
         dead_letter: for a dead letter, where and why the event failed, as JSON.
         batch: the atomic batch that the delivery belongs to.
         delayed_until: when the wait of a delayed or debounced delivery ended.
+        max_offer_size: how many deliveries a pull may return with this one, if its offer has timed out.
         size: the bytes of memory that sending the event needs. It is an estimate until the body is loaded.
     """
 
@@ -96,6 +97,7 @@ class ClaimedDelivery:
     dead_letter: str | None = None
     batch: UUID | str | None = None
     delayed_until: float | None = None
+    max_offer_size: int | None = None
     size: int = 0
 
     @property

@@ -119,7 +119,7 @@ def test_token_can_do_nothing_else(client):
     consumer = Consumer()
     other = Consumer()
     ids = ids_of(consumer.endpoint)
-    own_operations = {"pullEvents", "acknowledgeEvents"}
+    own_operations = {"pullEvents", "acknowledgeEvents", "reportFailedEvents", "extendEventDeadlines"}
     assert own_operations < {call.operation for call in ALL}
     for call in ALL:
         target = other.endpoint.public_id if call.operation in own_operations else ids.get(call.noun, "")
@@ -165,12 +165,13 @@ def test_unacknowledged_messages_are_offered_again_with_a_new_signature(clock):
 
     again = consumer.pull()
 
-    assert numbers(again) == [2, 3]
+    assert numbers(again) == [2]
     assert again[0]["id"] == first[1]["id"]
     assert int(again[0]["headers"]["webhook-timestamp"]) >= int(first[1]["headers"]["webhook-timestamp"]) + 61
     assert again[0]["headers"]["webhook-attempt"] == "2"
     assert consumer.health()["cause"]["code"] == "not_acknowledged"
     consumer.ack(again)
+    assert consumer.take() == [3]
     assert consumer.count() == (0, 0, 0)
     assert consumer.health()["cause"] is None
 
@@ -232,7 +233,7 @@ def test_fifo_offers_nothing_past_an_unacknowledged_message(clock):
     consumer.ack(first[:90])
     assert consumer.pull() == []
     clock.advance(seconds=61)
-    assert consumer.take() == list(range(90, 130))
+    assert consumer.take() + consumer.take() + consumer.take() == list(range(90, 130))
     assert Attempt.objects.filter(status="failed").count() == 1
 
 

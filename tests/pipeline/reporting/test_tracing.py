@@ -22,6 +22,7 @@ from tests.support.pipeline.driving import committed, committed_in_both, run_pip
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.pipeline.receiver import Receiver, headers_of, reply
+from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.replay import replay
@@ -295,3 +296,19 @@ def test_no_span_has_the_path_of_an_endpoint(
         URLLib3Instrumentor().uninstrument()
     assert [b"s3cr3t" in head for head, _ in server.requests] == [True, True]
     assert "s3cr3t" not in "".join(span.to_json() for span in EXPORTER.get_finished_spans())
+
+
+@pytest.mark.django_db
+def test_pulled_message_carries_the_trace_of_its_event(spans, configure):
+    configure(TRACING=True, PULL_ENDPOINTS=True)
+    endpoint = endpoints.create_pull(["*"], "acme").endpoint
+    emit_for("acme")
+    inline.run()
+
+    with trace.get_tracer("host").start_as_current_span("POST /pull"):
+        [message] = endpoints.pull(endpoint)
+
+    [emitted], [offered] = spans("emit"), spans("attempt")
+    assert message.headers["traceparent"] == header_of(offered)
+    assert parent_of(offered) == emitted.get_span_context().span_id
+    assert "url.full" not in offered.attributes

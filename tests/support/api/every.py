@@ -86,5 +86,6 @@ def call_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "send_test", lambda _, endpoint, **__: rows.attempt(endpoint))
     monkeypatch.setattr(webhooks, "rotate_token", lambda *_: "whpull_token")
     monkeypatch.setattr(pull, "pull_messages", lambda *_, **__: [])
-    monkeypatch.setattr(pull, "acknowledge", lambda *_: [])
+    for name in ("acknowledge", "report_failures", "extend_deadlines"):
+        monkeypatch.setattr(pull, name, lambda *_, **__: [])
     monkeypatch.setattr(deliveries, "resend", lambda _, delivery: rows.attempt(delivery.endpoint))

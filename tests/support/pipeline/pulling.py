@@ -34,6 +34,18 @@ class Consumer:
         assert response.status_code == 200, response.content
         return response.json()["acknowledged"]
 
+    def nack(self, messages, **body):
+        return self._post_leases("nack", messages, body)["released"]
+
+    def extend(self, messages, **body):
+        return self._post_leases("extend", messages, body)["extended"]
+
+    def _post_leases(self, operation, messages, body):
+        lease_ids = [message["lease_id"] for message in messages]
+        response = self.api.post(f"{self.path}/{operation}", {"lease_ids": lease_ids, **body})
+        assert response.status_code == 200, response.content
+        return response.json()
+
     def take(self, **body):
         messages = self.pull(**body)
         self.ack(messages)

@@ -1,6 +1,6 @@
-"""Pull and acknowledge the deliveries of a pull endpoint, and queue its test events."""
+"""The operations of a pull endpoint's consumer, and the endpoint's test events."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 from typing import Final
 
@@ -8,22 +8,22 @@ from django.db import connections, transaction
 
 from ... import conf
 from ...core.ids import parse_delivery_id
-from ...core.pull import DEFAULT_LIMIT, MAX_LIMIT
+from ...core.pull import DEFAULT_LIMIT, MAX_HOLD_SECONDS, MAX_LIMIT, MAX_REASON_LENGTH, parse_lease_id
 from ...db.batching import enable_prepared_statements
 from ...db.tenancy import load_partner_id
-from ...db.transactions import open_cursor, run_transaction
+from ...db.transactions import Tx, open_cursor, run_transaction
 from ...exceptions import ActionError, Conflict, InvalidRequest
 from ...models import Endpoint, Event
 from ...models.delivery import RETRY
 from ...pipeline import publisher
 from ...pipeline.deliveries import requeue
-from ...pipeline.pull.claim import claim_oldest
+from ...pipeline.pull.claim import PullResult, claim_oldest
+from ...pipeline.pull.leases import extend_leases
 from ...pipeline.pull.offer import PulledMessage, build_messages
-from ...pipeline.pull.record import record_acknowledgments
+from ...pipeline.pull.record import record_acknowledgments, record_failures
 from ...pipeline.record.endpoints import Recorded
 from ...pipeline.reporting import announce
 from ...pipeline.scheduling.admission import EndpointSnapshot
-from ...pipeline.work import Lease
 from ..access.actor import Actor
 from ..access.audit import lock_state
 from ..access.visible import not_found
@@ -45,28 +45,37 @@ def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMI
         ActionError: The TENANCY class failed (`unavailable`).
     """
     require_consumer(actor, endpoint)
-    if isinstance(limit, bool) or not isinstance(limit, int) or not 1 <= limit <= MAX_LIMIT:
-        raise InvalidRequest([("limit", f"must be a whole number from 1 to {MAX_LIMIT}")])
+    _check_number("limit", limit, MAX_LIMIT)
+    alias = conf.current().DATABASE
+    claim_count = 0
+    while True:
+        pull = _claim_deliveries(alias, endpoint, limit)
+        messages = build_messages(alias, pull.lease)
+        # Each timeout is recorded only once, and must not hide the events that are ready.
+        claim_count += bool(pull.lease.groups) or not pull.timeouts
+        if messages or not (pull.lease.groups or pull.has_more) or claim_count == MAX_CLAIMS:
+            return messages
+
+
+def _check_number(name: str, value: object, maximum: int) -> None:
+    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= maximum:
+        raise InvalidRequest([(name, f"must be a whole number from 1 to {maximum}")])
+
+
+def _run[T](work: Callable[[Tx], T], *, durable: bool = True) -> T:
     alias = conf.current().DATABASE
     enable_prepared_statements(connections[alias])
-    for _ in range(MAX_CLAIMS):
-        lease = _claim_deliveries(alias, endpoint, limit)
-        messages = build_messages(alias, lease)
-        if messages or not lease.groups:
-            break
-    return messages
+    return run_transaction(alias, work, durable=durable, batched=True, retry_lock_timeout=False)
 
 
-def _claim_deliveries(alias: str, endpoint: Endpoint, limit: int) -> Lease:
-    pull = run_transaction(
-        alias, lambda tx: claim_oldest(tx, endpoint.pk, limit), durable=False, batched=True
-    )
+def _claim_deliveries(alias: str, endpoint: Endpoint, limit: int) -> PullResult:
+    pull = _run(lambda tx: claim_oldest(tx, endpoint.pk, limit), durable=False)
     announce.report_lease(pull.lease)
     _report(pull.timeouts)
     if pull.lease.failed or pull.lease.changes:
         publisher.wake_on_commit(alias)
     _check_available(pull.endpoint)
-    return pull.lease
+    return pull
 
 
 def _check_available(endpoint: EndpointSnapshot | None) -> None:
@@ -93,25 +102,53 @@ def acknowledge(actor: Actor, endpoint: Endpoint, ids: Collection[str]) -> list[
         PermissionDenied: The actor may not read the endpoint's events.
     """
     require_consumer(actor, endpoint)
-    keys = _parse_ids(ids)
-    alias = conf.current().DATABASE
-    enable_prepared_statements(connections[alias])
-    acknowledged_ids, reports = run_transaction(
-        alias, lambda tx: record_acknowledgments(tx, endpoint.pk, keys), batched=True
-    )
+    keys = _parse_ids("ids", ids, parse_delivery_id, field="id")
+    acknowledged_ids, reports = _run(lambda tx: record_acknowledgments(tx, endpoint.pk, keys))
     _report(reports)
     return acknowledged_ids
 
 
-def _parse_ids(ids: object) -> dict[str, int]:
+def report_failures(
+    actor: Actor, endpoint: Endpoint, lease_ids: Collection[str], *, reason: str = ""
+) -> list[str]:
+    """Record a failed attempt for pulled messages, and return the lease IDs that this call has ended.
+
+    A lease ID is ignored if its delivery has been handed back, offered again or finished. The exceptions are
+    those of `acknowledge()`.
+    """
+    require_consumer(actor, endpoint)
+    keys = _parse_ids("lease_ids", lease_ids, parse_lease_id, field="lease_id")
+    if not isinstance(reason, str) or len(reason) > MAX_REASON_LENGTH:
+        raise InvalidRequest([("reason", f"must be a string of at most {MAX_REASON_LENGTH} characters")])
+    ended_ids, reports = _run(lambda tx: record_failures(tx, endpoint.pk, keys, reason))
+    _report(reports)
+    return ended_ids
+
+
+def extend_deadlines(
+    actor: Actor, endpoint: Endpoint, lease_ids: Collection[str], *, seconds: int | None = None
+) -> list[str]:
+    """Keep pulled messages for `seconds` from now, and return the lease IDs that last that long.
+
+    The default is PULL_ACK_SECONDS. See `report_failures()` for the ignored IDs and the exceptions.
+    """
+    require_consumer(actor, endpoint)
+    keys = _parse_ids("lease_ids", lease_ids, parse_lease_id, field="lease_id")
+    duration = conf.current().PULL_ACK_SECONDS if seconds is None else seconds
+    _check_number("seconds", duration, MAX_HOLD_SECONDS)
+    return _run(lambda tx: extend_leases(tx, endpoint.pk, keys, duration))
+
+
+def _parse_ids(name: str, ids: object, parse: Callable[[str], int | None], *, field: str) -> dict[str, int]:
+    """Return the primary key of the delivery for each ID. `field` is the one that messages have them in."""
     if not isinstance(ids, list | tuple) or len(ids) > MAX_LIMIT:
-        raise InvalidRequest([("ids", f"must be a list of at most {MAX_LIMIT} delivery IDs")])
+        raise InvalidRequest([(name, f"must be a list of at most {MAX_LIMIT} IDs")])
     keys = {}
     for index, public_id in enumerate(ids):
-        key = parse_delivery_id(public_id) if isinstance(public_id, str) else None
+        key = parse(public_id) if isinstance(public_id, str) else None
         if key is None:
-            message = "must be the `id` of a pulled message, which starts with dlv_"
-            raise InvalidRequest([(f"ids/{index}", message)])
+            message = f"must be the `{field}` of a pulled message, which starts with dlv_"
+            raise InvalidRequest([(f"{name}/{index}", message)])
         keys[public_id] = key
     return keys
 

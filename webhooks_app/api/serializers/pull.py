@@ -1,11 +1,11 @@
-"""Serializers for pulling and acknowledging events."""
+"""Serializers for the operations of a pull endpoint's consumer."""
 
 from base64 import b64encode
 from typing import Any
 
 from rest_framework import serializers
 
-from ...core.pull import DEFAULT_LIMIT, MAX_LIMIT
+from ...core.pull import DEFAULT_LIMIT, MAX_HOLD_SECONDS, MAX_LIMIT, MAX_REASON_LENGTH
 from ...pipeline.pull import offer
 from .fields import Array, Integer, StrictSerializer, Text
 
@@ -23,6 +23,9 @@ class PulledMessage(serializers.Serializer):
     """An event with the headers and the body that a request to a URL would have had."""
 
     id = serializers.CharField(help_text="The ID of the delivery. Send it to acknowledge the message.")
+    lease_id = serializers.CharField(
+        help_text="Identifies the message in this pull. Send it to report a failure or extend the deadline."
+    )
     headers = serializers.DictField(
         child=serializers.CharField(), help_text="Signed at the time of the pull."
     )
@@ -50,6 +53,7 @@ def serialize_message(message: offer.PulledMessage) -> dict[str, Any]:
         encoding = "base64"
     return {
         "id": message.id,
+        "lease_id": message.lease_id,
         "headers": message.headers,
         "body": body,
         "encoding": encoding,
@@ -63,7 +67,7 @@ class PulledMessages(serializers.Serializer):
     data = PulledMessage(many=True)
 
 
-class _DeliveryId(Text):
+class _MessageId(Text):
     """A string whose characters are checked only once, when the action parses it."""
 
     def run_validation(self, data: Any) -> Any:
@@ -76,7 +80,7 @@ class AckRequest(StrictSerializer):
 
     required_fields = ("ids",)
     ids = Array(
-        child=_DeliveryId(max_length=30),
+        child=_MessageId(max_length=30),
         max_length=MAX_LIMIT,
         example='["dlv_01JZ8QK3T7V9X2B4D6F8H0J2M4"]',
         help_text="The `id` of each message.",
@@ -88,4 +92,52 @@ class Acknowledged(serializers.Serializer):
 
     acknowledged = serializers.ListField(
         child=serializers.CharField(), help_text="The IDs that this request marked as delivered."
+    )
+
+
+class _LeasesRequest(StrictSerializer):
+    required_fields = ("lease_ids",)
+    lease_ids = Array(
+        child=_MessageId(max_length=63),
+        max_length=MAX_LIMIT,
+        example='["dlv_01JZ8QK3T7V9X2B4D6F8H0J2M4.0197d1798f47da7a2591a67a22090a84"]',
+        help_text="The `lease_id` of each message.",
+    )
+
+
+class NackRequest(_LeasesRequest):
+    """The messages that the consumer has failed to process."""
+
+    reason = Text(
+        required=False,
+        allow_blank=True,
+        max_length=MAX_REASON_LENGTH,
+        help_text="Stored as the response of each message's attempt.",
+    )
+
+
+class Released(serializers.Serializer):
+    """The result of a failure report."""
+
+    released = serializers.ListField(
+        child=serializers.CharField(), help_text="The IDs of the leases that this request has ended."
+    )
+
+
+class ExtendRequest(_LeasesRequest):
+    """The messages for which the consumer needs more time."""
+
+    seconds = Integer(
+        required=False,
+        min_value=1,
+        max_value=MAX_HOLD_SECONDS,
+        help_text="How long to keep the messages from now. The default is the time that a pull allows.",
+    )
+
+
+class Extended(serializers.Serializer):
+    """The result of an extension."""
+
+    extended = serializers.ListField(
+        child=serializers.CharField(), help_text="The IDs of the leases that last for the requested time."
     )

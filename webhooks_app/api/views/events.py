@@ -62,6 +62,9 @@ class EventViewSet(ApiViewSet):
         Returns the newest events first. The events of a tenant or partner are sorted by `occurred_at`. The
         list of all tenants' events is sorted in the order in which they were stored. New events appear after
         a short delay.
+
+        Do not poll this list for new events, because one that commits late can appear behind those that you
+        have read. A pull endpoint (`pullEvents`) returns every event.
         """
         scanned_rows, columns = plan_event_scan(self.actor, self.filters)
         self.paginator.scan_limiter = _limit_event_scan(scanned_rows, columns, self.filters)

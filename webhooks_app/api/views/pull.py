@@ -9,13 +9,23 @@ from rest_framework.decorators import action
 from rest_framework.request import Request
 
 from ...actions.access.visible import get_endpoint
-from ...actions.deliveries.pull import acknowledge, pull_messages
+from ...actions.deliveries.pull import acknowledge, extend_deadlines, pull_messages, report_failures
 from ...actions.endpoints.pull import TOKEN_PREFIX, build_consumer, find_token_endpoint
 from ...models import Endpoint
 from ..authentication import INVALID_TOKEN_CHALLENGE, KeyAuthentication, UserAndActor, get_bearer_token
 from ..exceptions import ApiError
 from ..schema import Operation
-from ..serializers.pull import Acknowledged, AckRequest, PulledMessages, PullRequest, serialize_message
+from ..serializers.pull import (
+    Acknowledged,
+    AckRequest,
+    Extended,
+    ExtendRequest,
+    NackRequest,
+    PulledMessages,
+    PullRequest,
+    Released,
+    serialize_message,
+)
 from .base import ApiViewSet
 
 
@@ -106,3 +116,41 @@ class PullViewSet(ApiViewSet):
         """
         endpoint = self._get_endpoint(id)
         return _respond({"acknowledged": acknowledge(self.actor, endpoint, self.validated_data()["ids"])})
+
+    @Operation(
+        "reportFailedEvents",
+        staff_permissions=("change_endpoint", "view_event"),
+        request=NackRequest,
+        response=Released,
+        errors=("webhook_not_found", "not_pull_endpoint"),
+        stores_response=False,
+    )
+    @action(detail=True, methods=["post"])
+    def nack(self, request: Request, id: str) -> JsonResponse:
+        """Report that pulled events have failed.
+
+        Records a failed attempt, after which each event follows the retry schedule. The later messages of
+        its ordering group are released and wait for it. A lease that has ended is ignored, so the request is
+        safe to repeat. The endpoint's `pull_token` can be the bearer token, and needs no permission.
+        """
+        endpoint = self._get_endpoint(id)
+        return _respond({"released": report_failures(self.actor, endpoint, **self.validated_data())})
+
+    @Operation(
+        "extendEventDeadlines",
+        staff_permissions=("change_endpoint", "view_event"),
+        request=ExtendRequest,
+        response=Extended,
+        errors=("webhook_not_found", "not_pull_endpoint"),
+        stores_response=False,
+    )
+    @action(detail=True, methods=["post"])
+    def extend(self, request: Request, id: str) -> JsonResponse:
+        """Extend the deadline of pulled events.
+
+        Keeps the messages, and the rest of their ordering groups, for at most an hour after their pull. A
+        lease that has ended is ignored and no deadline is shortened, so the request is safe to repeat. The
+        endpoint's `pull_token` can be the bearer token, and needs no permission.
+        """
+        endpoint = self._get_endpoint(id)
+        return _respond({"extended": extend_deadlines(self.actor, endpoint, **self.validated_data())})

@@ -16,7 +16,7 @@ from typing import Final, cast
 
 from ..chat.errors import CHAT_ERRORS
 from ..extensions import RENDER_ERRORS
-from ..pull import NOT_ACKNOWLEDGED
+from ..pull import FAILED_BY_CONSUMER, NOT_ACKNOWLEDGED
 from ..retries.retry import is_clock_error
 from ..states import EXPIRED, AttemptResult
 from ..text.texts import Text, translatable
@@ -478,6 +478,11 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
             translatable("No action is required."),
             FixedBy.NOBODY,
         ),
+    ),
+    FAILED_BY_CONSUMER: _make_explainer(
+        FAILED_BY_CONSUMER,
+        translatable("The consumer reported that it could not process the event."),
+        translatable("Check the consumer's logs for the cause."),
     ),
     # These codes describe deliveries that finished without a request.
     "expired": _make_explainer(

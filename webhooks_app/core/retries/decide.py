@@ -28,7 +28,7 @@ Batches:
 
 - If a failed request also contained other events, it may not be this event's fault. A failure that would
   finish the delivery instead makes it due again shortly, in a smaller batch, and does not advance ``step``.
-  So does a status in ``BATCH_REJECTION_STATUSES``.
+  So do a status in ``BATCH_REJECTION_STATUSES`` and the timeout of a pull endpoint's offer.
 
 Instructions in the receiver's ``webhook-delivery`` response header, which is called the control header:
 
@@ -56,6 +56,7 @@ from typing import Literal
 from ..chat.errors import CHAT_ERRORS, Effect
 from ..errors.credentials import OUTAGE_ERRORS
 from ..extensions import RENDER_ERRORS
+from ..pull import NOT_ACKNOWLEDGED
 from ..states import (
     DEAD_LETTERED,
     DELIVERED,
@@ -137,7 +138,7 @@ class DeliveryContext:
         receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
         is_unrenderable: True if the event could not be rendered, although another event of the endpoint can.
-        is_shared: True if the request also contained other events.
+        is_shared: True if the request also contained other events, or others timed out with this one.
     """
 
     trigger: Trigger
@@ -199,7 +200,11 @@ def decide(
     )
     error = "receipt_missing" if outcome.attempt_status == "awaiting_receipt" else result.error
     outcome = replace(outcome, error="aborted_by_consumer" if control == ABORT else error)
-    needs_smaller_batch = outcome.attempt_status == "dead" or result.http_status in BATCH_REJECTION_STATUSES
+    needs_smaller_batch = (
+        outcome.attempt_status == "dead"
+        or result.http_status in BATCH_REJECTION_STATUSES
+        or result.detail == NOT_ACKNOWLEDGED
+    )
     if needs_smaller_batch and delivery.is_shared and not delivery.is_unrenderable:
         outcome = replace(_retry_in_smaller_batch(policy, delivery, now, retry_after), error=error)
     if delivery.trigger == "test":

@@ -32,6 +32,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from django.db import transaction
+from django.db.models import BigIntegerField
 
 from ...core.matching.ordering import ordering_owner
 from ...core.matching.subscriptions import get_ordering_group
@@ -77,6 +78,24 @@ _READ_LAST_POSITION = f"""
     WHERE {_IS_IN_GROUP}
     ORDER BY position DESC
     LIMIT 1
+"""
+# A group's leased rows are its first ones, so this reads only one row more than it returns.
+_READ_LEASED = f"""
+    SELECT id, lane
+    FROM webhooks_app_delivery
+    WHERE {_IS_IN_GROUP}
+        AND position < COALESCE(
+            (
+                SELECT position
+                FROM webhooks_app_delivery
+                WHERE {_IS_IN_GROUP}
+                    AND lease_until IS NULL
+                ORDER BY position
+                LIMIT 1
+            ),
+            {BigIntegerField.MAX_BIGINT}
+        )
+    ORDER BY position
 """
 # This scans the due rows instead of the group, which can have millions of descheduled rows. It includes rows
 # with an expired lease, because they hide other rows too.
@@ -157,6 +176,14 @@ def read_heads(
         row = OrderedRow((delivery_id, endpoint_id, *others), bool(is_due_later), bool(is_leased))
         heads.setdefault((endpoint_id, lane), []).append(row)
     return heads
+
+
+def read_leased_ids(tx: Tx, lanes: Collection[Lane]) -> list[list[int]]:
+    """Return the IDs of the leased rows in each of these groups of one endpoint. The lease may be expired."""
+    groups: dict[str, list[int]] = {}
+    for delivery_id, lane in tx.query_for_each(_READ_LEASED, {}, (_GROUP_KEY, sorted(lanes))):
+        groups.setdefault(lane, []).append(delivery_id)
+    return list(groups.values())
 
 
 def reserve_positions(tx: Tx, count: int) -> int:

@@ -113,6 +113,7 @@ _REOPEN_DELIVERIES: Final = f"""
         due_at = %(now)s,
         started_at = %(now)s,
         batch = NULL,
+        max_offer_size = NULL,
         finished_at = NULL,
         step = 0,
         deferrals = 0,

@@ -81,11 +81,12 @@ _Unsendable = tuple[ClaimedDelivery, tuple[str, str]]
 
 
 class LeasedRow(NamedTuple):
-    """A pending delivery with its lease, which may be missing or expired. `until` is a Unix timestamp."""
+    """A pending delivery with its lease, which may be missing or expired. Times are Unix timestamps."""
 
     delivery: ClaimedDelivery
     token: UUID | None
     until: float | None
+    offered_at: float | None
 
 
 @dataclass(slots=True)
@@ -274,14 +275,17 @@ def _add_ordered_groups(
 def _read_group_heads(
     tx: Tx, lanes: Sequence[Lane], endpoints: Mapping[int, EndpointSnapshot], now: datetime
 ) -> Iterator[tuple[Lane, list[OrderedRow]]]:
-    """Yield the oldest rows of each ordering group: enough for a send group, or to fill an atomic batch."""
-    counts, by_depth = Counter(key for key, _ in lanes), dict[int, list[Lane]]()
+    """Yield the oldest rows of each ordering group: enough for a send group, an atomic batch or a pull."""
+    counts = Counter(key for key, _ in lanes)
+    by_depth: dict[int, list[Lane]] = {}
     for lane in lanes:
         endpoint_id, _ = lane
         endpoint = endpoints[endpoint_id]
-        depth = MAX_GROUP_SIZE
-        if endpoint.atomic_batches or endpoint.is_pull:
-            depth = max(depth, ceil(endpoint.max_batch_size / counts[endpoint_id]))
+        share = ceil(endpoint.max_batch_size / counts[endpoint_id])
+        if endpoint.is_pull:  # Longer groups make up for those that have less than their share.
+            depth = min(2 * share, endpoint.max_batch_size)
+        else:
+            depth = max(MAX_GROUP_SIZE, share) if endpoint.atomic_batches else MAX_GROUP_SIZE
         by_depth.setdefault(depth, []).append(lane)
     for depth, same_depth in by_depth.items():
         yield from read_heads(tx, same_depth, get_columns_sql(tx.dialect), now, limit=depth).items()
@@ -467,7 +471,8 @@ def read_leases(tx: Tx, endpoint: EndpointSnapshot, ids: Collection[int]) -> lis
             {get_columns_sql(tx.dialect)},
             state,
             CAST(lease_token AS text),
-            {tx.dialect.epoch_sql("lease_until")}
+            {tx.dialect.epoch_sql("lease_until")},
+            {tx.dialect.epoch_sql("offered_at")}
         FROM webhooks_app_delivery
         WHERE id IN %(ids)s
         ORDER BY id
@@ -476,8 +481,8 @@ def read_leases(tx: Tx, endpoint: EndpointSnapshot, ids: Collection[int]) -> lis
     )
     parse_token = cache(UUID)
     return [
-        LeasedRow(build_delivery(row, endpoint), token and parse_token(token), until)
-        for *columns, state, token, until in rows
+        LeasedRow(build_delivery(row, endpoint), token and parse_token(token), until, offered_at)
+        for *columns, state, token, until, offered_at in rows
         if state == PENDING and (row := DeliveryRow._make(columns)).endpoint_id == endpoint.endpoint_id
     ]
 

@@ -31,6 +31,7 @@ _COLUMNS = """
     dead_letter,
     batch,
     {delayed_until} AS delayed_until,
+    max_offer_size,
     (
         SELECT COALESCE(
             e.body_bytes,
@@ -69,6 +70,7 @@ class DeliveryRow(NamedTuple):
     dead_letter: str | None
     batch: UUID | str | None
     delayed_until: float | None
+    max_offer_size: int | None
     body_bytes: int | None
 
 
@@ -108,5 +110,6 @@ def build_delivery(row: DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDeliv
         dead_letter=row.dead_letter,
         batch=row.batch,
         delayed_until=row.delayed_until,
+        max_offer_size=row.max_offer_size,
         size=row.body_bytes or 0,
     )

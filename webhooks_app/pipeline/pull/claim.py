@@ -7,7 +7,7 @@ from itertools import chain
 from typing import Final
 
 from ...conf import current
-from ...core.pull import NOT_POLLED, get_batch_size
+from ...core.pull import MAX_LIMIT, NOT_POLLED, choose_offer, spend_credit
 from ...db.transactions import Tx
 from ...runtime.ids import new_lease_token
 from ..lease.candidates import find_candidates
@@ -17,7 +17,7 @@ from ..reporting.operational_events import write_changes
 from ..scheduling.admission import EndpointSnapshot
 from ..scheduling.states import States, request_states
 from ..work import HealthChange, Lease, SendGroup
-from .record import record_timeouts
+from .record import find_expired, record_timeouts
 
 # A search is repeated if it finished, descheduled or timed out deliveries, because others may follow them.
 MAX_SEARCHES: Final = 5
@@ -26,18 +26,28 @@ _CLAIM_DELIVERIES: Final = """
     UPDATE webhooks_app_delivery
     SET lease_token = %(token)s,
         lease_until = %(until)s,
+        offered_at = %(now)s,
         due_at = COALESCE(due_at, %(now)s)
     WHERE id IN %(ids)s
+"""
+_SAVE_CREDIT: Final = """
+    UPDATE webhooks_app_endpointstate
+    SET offer_credit = %(credit)s
+    WHERE endpoint_id = %(endpoint)s
 """
 
 
 @dataclass(slots=True)
 class PullResult:
-    """A consumer's lease, and the earlier offers that had timed out. `endpoint` is None if it was pruned."""
+    """A consumer's lease, and the earlier offers that had timed out. `endpoint` is None if it was pruned.
+
+    `has_more` means that the last search was cut short, so another one could find deliveries.
+    """
 
     lease: Lease
     endpoint: EndpointSnapshot | None = None
     timeouts: list[Recorded] = field(default_factory=list)
+    has_more: bool = False
 
 
 def claim_oldest(tx: Tx, endpoint_id: int, limit: int) -> PullResult:
@@ -55,15 +65,23 @@ def claim_oldest(tx: Tx, endpoint_id: int, limit: int) -> PullResult:
         return pull
     lease.endpoints = {endpoint_id: endpoint}
     lease.changes = _record_poll(states, endpoint)
-    if endpoint.is_paused_or_suspended:
-        return pull
+    if not endpoint.is_paused_or_suspended:
+        _lease_offer(tx, pull, endpoint, now)
+    return pull
+
+
+def _lease_offer(tx: Tx, pull: PullResult, endpoint: EndpointSnapshot, now: datetime) -> None:
+    lease = pull.lease
     groups = _find_groups(tx, pull, endpoint, now)
     oldest = list(merge(*groups, key=lambda delivery: delivery.event_id))  # Each group keeps its order.
-    if batch := oldest[: get_batch_size(endpoint.policy, (delivery.step for delivery in oldest), limit)]:
-        ids = [delivery.id for delivery in batch]
-        tx.execute(_CLAIM_DELIVERIES, {"token": lease.token, "until": until, "now": now, "ids": ids})
-        lease.groups = (tuple(batch),)
-    return pull
+    credit = 0 if pull.timeouts else endpoint.state.offer_credit
+    if offer := choose_offer(oldest, limit=endpoint.max_batch_size, credit=credit):
+        ids = [delivery.id for delivery in offer]
+        tx.execute(_CLAIM_DELIVERIES, {"token": lease.token, "until": lease.until, "now": now, "ids": ids})
+        lease.groups = (tuple(offer),)
+    credit = spend_credit(credit, offer)
+    if credit != endpoint.state.offer_credit:  # The search may have changed the rest of the row.
+        tx.execute(_SAVE_CREDIT, {"credit": credit, "endpoint": endpoint.endpoint_id})
 
 
 def _record_poll(states: States, endpoint: EndpointSnapshot) -> tuple[HealthChange, ...]:
@@ -86,14 +104,20 @@ def _record_poll(states: States, endpoint: EndpointSnapshot) -> tuple[HealthChan
 def _find_groups(tx: Tx, pull: PullResult, endpoint: EndpointSnapshot, now: datetime) -> list[SendGroup]:
     """Return the deliveries that can be offered, after recording the timeouts of their earlier offers."""
     endpoint_id = endpoint.endpoint_id
+    read_limit = endpoint.max_batch_size
     groups: list[SendGroup] = []
     for _ in range(MAX_SEARCHES):
-        candidates = find_candidates(tx, {endpoint_id: endpoint.max_batch_size}, pull.lease.endpoints, now)
+        candidates = find_candidates(tx, {endpoint_id: read_limit}, pull.lease.endpoints, now)
         pull.lease.failed += tuple(candidates.failed)
         groups = list(chain.from_iterable(candidates.by_endpoint.get(endpoint_id, ())))
-        if timeouts := record_timeouts(tx, endpoint, groups, now):
-            pull.timeouts += timeouts
-            groups = []
-        elif groups or endpoint_id not in candidates.poll_again:
+        if expired := find_expired(tx, endpoint, groups):
+            # A smaller search would find only a part of the deliveries that have timed out together.
+            if read_limit == MAX_LIMIT:
+                pull.timeouts += record_timeouts(tx, endpoint, expired, now)
+            expired_ids = {row.delivery.id for row in expired}
+            groups = [group for group in groups if group[0].id not in expired_ids]
+        pull.has_more = bool(expired) or (not groups and endpoint_id in candidates.poll_again)
+        if not pull.has_more:
             break
+        read_limit = MAX_LIMIT  # A consumer's small limit must not slow the removal of rows that hide others.
     return groups

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
 from ...conf import current
-from ...core.pull import MAX_RESPONSE_BYTES
+from ...core.pull import MAX_RESPONSE_BYTES, format_lease_id
 from ...core.retries.retry import PERMANENT_ERRORS
 from ...core.states import AttemptResult
 from ...destinations import https, signing
@@ -16,10 +16,10 @@ from ...destinations.references import resolve_config
 from ..events.payloads import read_payloads
 from ..events.unrenderable import mark_unrenderable
 from ..record.write import record_results, release_lease
-from ..reporting import announce
+from ..reporting import announce, tracing
 from ..sending.send import post, prepare_message
 from ..work import ClaimedDelivery, Lease, Payload, SendResult
-from .record import get_public_id
+from .leases import get_public_id
 
 # The maximum total size of the bodies that one query reads. By default, a batch of 100 needs one query.
 MAX_READ_BYTES = 33_554_432
@@ -32,13 +32,14 @@ class PulledMessage:
     """A delivery's ID, with the headers and the body that a request to a URL would have had.
 
     The messages of one pull that have the same `ordering_group` must be processed in order. It is None for an
-    unordered delivery, and has no meaning in another pull.
+    unordered delivery, and has no meaning in another pull. `lease_id` identifies the message in this pull.
     """
 
     id: str
     headers: dict[str, str] = field(repr=False)
     body: bytes = field(repr=False)
     ordering_group: int | None = None
+    lease_id: str = ""
 
 
 def build_messages(alias: str, lease: Lease) -> list[PulledMessage]:
@@ -124,8 +125,12 @@ def _sign_delivery(
     if failure is not None:
         return SentRequest(failure)
     message = prepared.message
+    if current().TRACING:
+        message = replace(message, traceparent=tracing.trace_offer(config, message, prepared.traceparent))
     try:
         headers = https.build_request_headers(config, message, signing.sign_message(config, message))
     except signing.HEADER_ERRORS as error:
         return SentRequest(signing.get_header_failure(error))
-    return PulledMessage(get_public_id(delivery), dict(headers), message.content.body)
+    public_id = get_public_id(delivery)
+    lease_id = format_lease_id(public_id, lease.token)
+    return PulledMessage(public_id, dict(headers), message.content.body, lease_id=lease_id)

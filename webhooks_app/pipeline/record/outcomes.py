@@ -113,8 +113,13 @@ class EvaluatedAttempt:
         return self.delivery.trigger == "probe"
 
 
-def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: float) -> EvaluatedAttempt:
-    """Evaluate a result under the endpoint's policy. `random_value`, in [0, 1), selects the jitter."""
+def evaluate_result(
+    lease: Lease, send_result: SendResult, *, random_value: float, is_shared_offer: bool = False
+) -> EvaluatedAttempt:
+    """Evaluate a result under the endpoint's policy. `random_value`, in [0, 1), selects the jitter.
+
+    `is_shared_offer` means that a pull endpoint's delivery has timed out together with others.
+    """
     if send_result.sent is None:
         raise ValueError("A released delivery has no outcome.")
     endpoint = lease.endpoints[send_result.delivery.endpoint_id]
@@ -139,7 +144,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
         receipt_seconds=receipt_seconds,
         is_unrenderable=send_result.is_unrenderable,
-        is_shared=send_result.is_shared,
+        is_shared=send_result.is_shared or is_shared_offer,
     )
     may_be_limited = may_be_rate_limited(result, endpoint.state.last_success_at, send_result.finished_at)
     jitter = random_value

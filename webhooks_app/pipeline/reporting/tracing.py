@@ -81,6 +81,13 @@ def exchange_batch(
     ]
 
 
+def trace_offer(config: EndpointConfig, message: Message, parent: str | None) -> str | None:
+    """Record a span for a message that a consumer pulls, and return the span's `traceparent`."""
+    span = _start_attempt_span(config, message, parent, kind="PRODUCER")
+    span.end()
+    return span.traceparent
+
+
 def _start_attempt_span(
     config: EndpointConfig,
     message: Message,
@@ -91,7 +98,7 @@ def _start_attempt_span(
 ) -> SafeSpan:
     """Start the span of one attempt."""
     attributes: Attributes = {
-        **_get_server_attributes(config.url),
+        **(_get_server_attributes(config.url) if config.url else {}),
         **(extra or {}),
         "webhook.id": config.public_id,
         "webhook.event_id": message.event_id,

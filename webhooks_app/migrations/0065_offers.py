@@ -1,0 +1,21 @@
+"""Add columns for the offers of pull endpoints. This migration rewrites no table."""
+
+from django.db import migrations, models
+
+from ._concurrently import AddField
+
+
+class Migration(migrations.Migration):
+    atomic = False
+
+    dependencies = [("webhooks_app", "0064_inbound_accounts")]
+
+    operations = [
+        AddField(model_name="delivery", name="offered_at", field=models.DateTimeField(null=True)),
+        AddField(model_name="delivery", name="max_offer_size", field=models.SmallIntegerField(null=True)),
+        AddField(
+            model_name="endpointstate",
+            name="offer_credit",
+            field=models.SmallIntegerField(db_default=0, default=0),
+        ),
+    ]

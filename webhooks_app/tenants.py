@@ -8,6 +8,7 @@ from django.db.models import QuerySet
 
 from .actions.access import audit
 from .actions.access.actor import (
+    DELETE_EVENT,
     MAX_ID_LENGTH,
     WEBHOOKS_MANAGE,
     Actor,
@@ -53,7 +54,7 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
 
     Topic subscriptions that belong to the tenant are paused, because they would store new payloads. A worker
     runs the erasure, which covers the events that exist now and the tenant's sequence counters. The `Tenant`
-    row, if there is one, is kept.
+    row, if there is one, is kept. The audit log gets the entry `tenant.removed` when the erasure succeeds.
 
     If an exception interrupts the removal, a note on it and an error in the log say that the payloads remain.
     It is safe to call this function again, which completes the removal.
@@ -61,13 +62,13 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
     Raises:
         InvalidRequest: `tenant` is None, an unsaved model instance or an invalid ID.
         PermissionDenied: The actor is not an unrestricted operator, or is a staff user who cannot change and
-            delete endpoints.
+            delete endpoints, or cannot delete events.
     """
     tenant_id = _check_request(actor, tenant)
     write_waiting_events(current().DATABASE)  # The erasure covers only the events that precede it.
     try:
         counts = _remove_access_and_endpoints(actor, tenant_id)
-        job = erase(actor, tenant_id=tenant_id, with_counters=True)
+        job = erase(actor, tenant_id=tenant_id, removal=dict(counts))
     except BaseException as error:
         message = (
             f"The removal of tenant {tenant_id!r} was interrupted. Its endpoints may be deleted, but its "
@@ -77,7 +78,7 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
         error.add_note(message)
         raise
     counts["payloads"] = job.total or 0
-    audit.record(actor, "tenant.removed", tenant_id, details={**counts, "job": job.public_id})
+    audit.record(actor, "tenant.removal_begun", tenant_id, details={**counts, "job": job.public_id})
     return TenantRemoval(**counts, job=job)
 
 
@@ -124,7 +125,7 @@ def _check_request(actor: Actor, tenant: object) -> str:
     """Return the tenant's ID, or raise an exception before anything has changed."""
     require_operator(actor)
     require(actor, WEBHOOKS_MANAGE)
-    require_django_permissions(actor, {"change_endpoint", "delete_endpoint"})
+    require_django_permissions(actor, {"change_endpoint", "delete_endpoint", DELETE_EVENT})
     if actor.environment is not None:
         raise PermissionDenied(
             "removing a tenant affects both environments", fix="Use an actor without an environment."

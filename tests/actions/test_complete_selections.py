@@ -15,7 +15,7 @@ from webhooks_app.actions.deliveries import missed, missed_counts, period_keys
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import count_recoverable, recover
 from webhooks_app.actions.retention import erase as erasure
-from webhooks_app.actions.retention import erase_outbox
+from webhooks_app.actions.retention import erase_outbox, erase_steps
 from webhooks_app.core.counts import LowerBound
 from webhooks_app.db import key_ranges, keyset, time_keys
 from webhooks_app.exceptions import InvalidRequest
@@ -34,7 +34,7 @@ def history(request, monkeypatch, network, tenants):
     monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 20)
     monkeypatch.setattr(erase_outbox, "MAX_SCANNED_ROWS", 20)
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 8)
-    monkeypatch.setattr(erasure, "EVENT_BATCH_SIZE", 8)
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 8)
     monkeypatch.setattr(period_keys, "NEARBY_KEYS", 5)
     monkeypatch.setattr(missed, "CHUNK_SIZE", 10)
     monkeypatch.setattr(key_ranges, "INITIAL_RANGE_SIZE", 32)

@@ -22,7 +22,7 @@ from webhooks_app.actions.access.visible import get_job, visible_jobs
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.jobs.job import cancel_job
-from webhooks_app.actions.retention import erase as erase_module
+from webhooks_app.actions.retention import erase_steps
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.core.states import CANCELLED, DELIVERED, EXHAUSTED, PENDING
 from webhooks_app.events import emit
@@ -115,7 +115,7 @@ def test_erasure_is_idempotent():
 
 
 def test_job_recovers_from_a_crash_between_databases(monkeypatch):
-    monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 2)
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 2)
     events = [personal(identity_id="ann") for _ in range(5)]
     for event in events:
         make_delivery(make_endpoint(), event)
@@ -126,7 +126,7 @@ def test_job_recovers_from_a_crash_between_databases(monkeypatch):
         raise SystemExit
 
     with monkeypatch.context() as patch:
-        patch.setattr(erase_module, "erase_events", die)
+        patch.setattr(erase_steps, "erase_events", die)
         with pytest.raises(SystemExit):
             run_jobs()
     Job.objects.update(claimed_until=timezone.now() - DAY)
@@ -136,7 +136,7 @@ def test_job_recovers_from_a_crash_between_databases(monkeypatch):
 
 
 def test_an_event_for_very_many_endpoints_has_a_batch_of_its_own(monkeypatch):
-    monkeypatch.setattr(erase_module, "DELIVERY_BATCH_SIZE", 2)
+    monkeypatch.setattr(erase_steps, "DELIVERY_BATCH_SIZE", 2)
     for number in (1, 3, 1):
         event = personal(identity_id="ann")
         for _ in range(number):
@@ -193,7 +193,7 @@ def test_failed_job_clears_its_criteria(monkeypatch):
     def fail(*_: object) -> None:
         raise ValueError("a slip")
 
-    monkeypatch.setattr(erase_module.EraseSteps, "find_batch", fail)
+    monkeypatch.setattr(erase_steps.EraseSteps, "find_batch", fail)
     assert (finished(job).state, finished(job).params) == ("failed", {})
 
 

@@ -11,7 +11,8 @@ from tests.support.actions.erasing import CANARY, canaries, copy_of, personal, w
 from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import count_erasable, erase
-from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, ErasureProgress
+from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, format_error
+from webhooks_app.actions.retention.erase_progress import ErasureProgress
 from webhooks_app.core.states import CANCELLED, DELIVERED
 from webhooks_app.db import key_ranges
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
@@ -67,9 +68,10 @@ def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
     monkeypatch.setattr(key_ranges, "MAX_RANGE_SIZE", 8)
     ranges = []
 
-    def read(*given, between, **more):
-        ranges.append(between)
-        return original(*given, between=between, **more)
+    def read(tx, progress, condition, **more):
+        bounds = dict(child for child in condition.children if isinstance(child, tuple))
+        ranges.append((bounds["pk__gt"], bounds["pk__lte"]))
+        return original(tx, progress, condition, **more)
 
     original = erase_outbox.read_matching_entries
     monkeypatch.setattr(erase_outbox, "read_matching_entries", read)
@@ -94,7 +96,7 @@ def test_job_recovers_from_a_crash_between_batches(monkeypatch):
         raise SystemExit
 
     with monkeypatch.context() as patch:
-        patch.setattr(erase_outbox, "delete_from_outbox", die)
+        patch.setattr(erase_outbox, "delete_entries", die)
         with pytest.raises(SystemExit):
             run_jobs()
     assert canaries() == 3
@@ -103,11 +105,18 @@ def test_job_recovers_from_a_crash_between_batches(monkeypatch):
     assert canaries() == 0
 
 
-def test_orphaned_and_quarantined_entries_are_deleted():
-    waiting_entry("orphan", dispatched_at=timezone.now())
+@both
+@pytest.mark.parametrize(
+    "criteria", [{"identity_id": "ann"}, {"tenant_id": "acme"}, {"event_ids": ["orphan", "aside"]}]
+)
+def test_orphaned_and_quarantined_entries_are_deleted(network, criteria):
+    """A restore of the delivery database can lose the events of another database's entries."""
+    network(OUTBOX_DATABASES=["default", "second"])
+    waiting_entry("orphan", using="second", dispatched_at=timezone.now())
     waiting_entry("aside", set_aside_at=timezone.now(), failures=3)
-    finished(erase(OPERATOR, identity_id="ann"))
+    assert counts(finished(erase(OPERATOR, **criteria))) == ("succeeded", 2, 2, 0)
     assert not OutboxEntry.objects.exists()
+    assert not OutboxEntry.objects.using("second").exists()
 
 
 def test_events_recorded_after_job_creation_are_kept():
@@ -220,7 +229,7 @@ def test_references_to_an_unreachable_outbox_are_kept():
 
 @both
 def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypatch):
-    monkeypatch.setattr("webhooks_app.actions.retention.erase.EVENT_BATCH_SIZE", 1)
+    monkeypatch.setattr("webhooks_app.actions.retention.erase_steps.EVENT_BATCH_SIZE", 1)
     there = OutboxEntry.objects.using("second")
     far = waiting_entry("far", using="second", dispatched_at=timezone.now())
     waiting_entry("far_waiting", using="second")
@@ -236,14 +245,12 @@ def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypat
     assert (here.outbox_id, there.count()) == (None, 2)
     # One connection attempt each for counting, reading the clock and running the job.
     assert second_is_down() == 3
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 4, 4, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 5, 5, 0)
     assert not there.exists()
 
 
 def test_the_error_fits_its_column():
-    job = Job(params={"unreachable": {f"outbox{number}": "OperationalError" for number in range(20)}})
-    job.created_at = timezone.now()
-    error = ErasureProgress.from_job(job).format_error()
+    error = format_error({f"outbox{number}": "OperationalError" for number in range(20)})
     assert len(error) <= MAX_ERROR_LENGTH
     assert error.endswith("erase again")
 

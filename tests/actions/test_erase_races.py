@@ -26,9 +26,9 @@ from webhooks_app.actions.deliveries import replay as replay_module
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.job import cancel_job
-from webhooks_app.actions.retention import erase as erase_module
-from webhooks_app.actions.retention import erase_events
-from webhooks_app.actions.retention.erase import POLL_INTERVAL_SECONDS, erase
+from webhooks_app.actions.retention import erase_events, erase_steps
+from webhooks_app.actions.retention.erase import erase
+from webhooks_app.actions.retention.erase_steps import POLL_INTERVAL_SECONDS
 from webhooks_app.core.states import CANCELLED, DELIVERED
 from webhooks_app.destinations import https
 from webhooks_app.events import emit
@@ -158,6 +158,18 @@ def test_response_to_an_in_flight_copy_is_erased(receiver: Receiver):
     assert (canaries(), Delivery.objects.get().state) == (0, CANCELLED)
 
 
+def test_response_to_a_copy_that_is_made_during_the_erasure_is_erased(monkeypatch, receiver: Receiver):
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
+    row = make_endpoint()
+    receiver.always(row, reply(200, **ECHO))
+    events = [with_envelope(personal(identity_id="ann")) for _ in range(2)]
+    job = one_batch(erase(OPERATOR, identity_id="ann"))
+    assert replay_new(row, events[1]) == 1
+    send(claim(row))()
+    assert canaries() == 2
+    assert (gone_on(job).state, canaries()) == ("succeeded", 0)
+
+
 def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
     taking, refusing = make_endpoint(), make_endpoint(url=URL + "/refused")
     receiver.always(taking, reply(200, **ECHO)), receiver.always(refusing, reply(500, **ECHO))
@@ -251,10 +263,10 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
     job = erase(OPERATOR, identity_id="ann")
     erasing = start_in_thread(lambda: finished(job))
     wait_for_a_blocked_session()
-    assert not OutboxEntry.objects.exists()
     pause_point.go_on()
     fanning_out()
-    assert erasing().state == "succeeded"
+    assert counts(erasing()) == ("succeeded", 1, 1, 0)
+    assert not OutboxEntry.objects.exists()
     assert Delivery.objects.values_list("endpoint_id", "state").get() == (row.pk, CANCELLED)
     assert Event.objects.values_list("outbox_id", "outbox_alias").get(type="order.paid") == (None, None)
 
@@ -262,7 +274,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
 @pytest.mark.slow
 @pg
 def test_concurrent_erasures_of_the_same_events_succeed(monkeypatch):
-    monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 3)
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 3)
     rows = [make_endpoint() for _ in range(2)]
     for _ in range(10):
         event = personal(identity_id="ann", subject="order/1")

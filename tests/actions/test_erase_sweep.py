@@ -26,8 +26,7 @@ from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.job import ACTIVE_STATES
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.actions.retention import erase as erase_module
-from webhooks_app.actions.retention import erase_outbox
+from webhooks_app.actions.retention import erase_outbox, erase_steps
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.destinations import https
 from webhooks_app.endpoints import create_pull
@@ -87,9 +86,9 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Echoing:
 def endpoints(network: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> list[Endpoint]:
     """Ordered and unordered endpoints, with small batches so that other work interleaves."""
     network(OUTBOX_DATABASES=list(ALIASES))
-    for module, name, value in ((erase_module, "EVENT_BATCH_SIZE", 4), (erase_outbox, "BATCH_SIZE", 3)):
+    for module, name, value in ((erase_steps, "EVENT_BATCH_SIZE", 4), (erase_outbox, "BATCH_SIZE", 3)):
         monkeypatch.setattr(module, name, value)
-    monkeypatch.setattr(erase_module, "POLL_INTERVAL_SECONDS", 0.02)
+    monkeypatch.setattr(erase_steps, "POLL_INTERVAL_SECONDS", 0.02)
     return [make_endpoint(), make_endpoint(ordering="fifo"), make_endpoint(policy="exponential")]
 
 
@@ -218,9 +217,12 @@ def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[...,
         **dict.fromkeys(("pullEvents", "acknowledgeEvents", "rotatePullToken"), pull.public_id),
         **dict.fromkeys(("reportFailedEvents", "extendEventDeadlines"), pull.public_id),
     }
+    unknown_lease = f"{ids['deliveries']}.{'0' * 32}"
     # The other operations use the examples in the OpenAPI document.
     bodies = {
         "acknowledgeEvents": {"ids": [Delivery.objects.filter(endpoint=pull)[0].public_id]},
+        "reportFailedEvents": {"lease_ids": [unknown_lease]},
+        "extendEventDeadlines": {"lease_ids": [unknown_lease]},
         "createEvent": event,
         "createEvents": {"events": [event]},
         "createPortalLink": {"tenant_id": "acme"},

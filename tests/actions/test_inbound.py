@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR
 from tests.support.actions.jobs import finished
-from webhooks_app.actions.retention import erase as erase_module
+from webhooks_app.actions.retention import erase_steps
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.models import HandlerRun, InboundEvent
@@ -52,7 +52,7 @@ def test_events_are_kept_while_providers_can_retry(settings):
 
 
 def test_tenant_erasure_includes_inbound_events(monkeypatch):
-    monkeypatch.setattr(erase_module, "INBOUND_BATCH_SIZE", 2)
+    monkeypatch.setattr(erase_steps, "INBOUND_BATCH_SIZE", 2)
     for number in range(5):
         sent(str(number), tenant="acme")
     sent("waits", tenant="acme", state=State.PENDING)

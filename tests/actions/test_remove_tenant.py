@@ -12,6 +12,7 @@ from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoin
 from tests.support.commands import run
 from webhooks_app import create_portal_link, emit, remove_tenant, tenants
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
+from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
@@ -109,6 +110,14 @@ def test_repeating_completes_an_interrupted_removal(monkeypatch, step):
     run_job(remove_tenant("acme").job)
     assert count_remains("acme") == NOTHING
     assert AuditEntry.objects.filter(action="webhook.deleted").count() == 2
+
+
+def test_canceled_removal_names_its_tenant_and_is_not_recorded_as_done():
+    populate("acme")
+    job = cancel_job(OPERATOR, remove_tenant("acme").job)
+    assert (job.state, job.tenant_id) == ("cancelled", "acme")
+    entries = AuditEntry.objects.filter(action__startswith="tenant.")
+    assert list(entries.values_list("action", "target_id")) == [("tenant.removal_begun", "acme")]
 
 
 def test_removal_is_part_of_the_callers_transaction():

@@ -195,7 +195,7 @@ def test_removal_erases_although_its_count_times_out(monkeypatch):
 @pytest.mark.django_db(transaction=True)
 def test_outboxes_are_counted_outside_a_transaction(monkeypatch):
     """A silent outbox would keep it idle until the server ends the session."""
-    monkeypatch.setattr(erasure, "count_awaiting_fan_out", lambda criteria: int(connection.in_atomic_block))
+    monkeypatch.setattr(erasure, "count_awaiting_fan_out", lambda *_: int(connection.in_atomic_block))
     assert erasure.erase(OPERATOR, tenant_id="acme").total == 0
 
 

@@ -28,7 +28,7 @@ def test_action_asks_for_confirmation(boss):
     response = boss.post(url("remove"), CONFIRMED)
     assert response.url == reverse("admin:webhooks_app_job_change", args=[Job.objects.get().pk])
     assert Endpoint.objects.get().deleted_at is not None
-    assert AuditEntry.objects.get(action="tenant.removed").actor_kind == "staff"
+    assert AuditEntry.objects.get(action="tenant.removal_begun").actor_kind == "staff"
 
 
 @pytest.mark.parametrize("missing", [None, *sorted(PERMISSIONS)])

@@ -165,7 +165,7 @@ def test_erasure_removes_the_request_and_its_signature(requests):
 
 
 def test_erased_event_is_hidden_even_if_its_outbox_kept_the_body(requests):
-    event = EventToErase(Delivery.objects.latest("pk").event_id, is_unreachable=True)
+    event = EventToErase(Delivery.objects.latest("pk").event_id, is_elsewhere=True)
     with open_cursor("default") as tx:
         erase_events(tx, [event], timezone.now())
     preview = preview_first(OPERATOR)

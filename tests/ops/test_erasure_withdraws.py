@@ -17,6 +17,7 @@ from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import disable, pause
 from webhooks_app.actions.jobs.recover import count_recoverable
 from webhooks_app.actions.retention import erase as erasures
+from webhooks_app.actions.retention import erase_steps
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Event, Partner, Tenant
 from webhooks_app.ops.alerts.sending import send_alerts
@@ -91,8 +92,8 @@ def test_removing_a_tenant_is_no_failure_at_any_endpoint(receiver, wait):
     ids=["plain", "fifo", "debounce"],
 )
 def test_delivery_that_becomes_due_during_the_erasure(receiver, wait, monkeypatch, outbox, options):
-    """The job removes all payloads from the outbox before it reaches the events."""
-    monkeypatch.setattr(erasures, "EVENT_BATCH_SIZE", 1)
+    """The job starts with the newest events. Those that it has not reached are whole, and can be sent."""
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
     endpoint = EndpointFactory(tenant_id=None, **options)
     refs = [emit_for("a", using=outbox, subject=name)[0] for name in "123"]
     (other,) = emit_for("b")
@@ -100,24 +101,25 @@ def test_delivery_that_becomes_due_during_the_erasure(receiver, wait, monkeypatc
     one_batch(erasures.erase(OPERATOR, tenant_id="a"))
     for _ in range(4):
         wait(seconds=11)
-    assert [outcomes(ref.id) for ref in refs] == [[ERASED]] * 3
+    assert [outcomes(ref.id) for ref in refs] == [[("delivered", "")]] * 2 + [[ERASED]]
     run_jobs()
     assert_no_failure_is_reported(wait)
-    assert receiver.ids() == [other.id]
+    assert set(receiver.ids()) == {refs[0].id, refs[1].id, other.id}
     assert_nothing_is_missed(endpoint)
     check_invariants()
 
 
 def test_pull_during_the_erasure(wait, network, monkeypatch):
     network(PULL_ENDPOINTS=True, PULL_IDLE_MINUTES=600)
-    monkeypatch.setattr(erasures, "EVENT_BATCH_SIZE", 1)
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
     endpoint, *_ = endpoints.create_pull(["*"], "a")
     refs = emit_for("a", 2)
     inline.fan_out()
     one_batch(erasures.erase(OPERATOR, tenant_id="a"))
-    assert endpoints.pull(endpoint) == []
+    (message,) = endpoints.pull(endpoint)
+    endpoints.ack(endpoint, [message.id])
     run_jobs()
-    assert [outcomes(ref.id) for ref in refs] == [[ERASED]] * 2
+    assert [outcomes(ref.id) for ref in refs] == [[("delivered", "")], [ERASED]]
     assert scrape()["webhook_dead_total"] == 0
 
 

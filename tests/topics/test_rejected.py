@@ -11,6 +11,7 @@ from tests.support.brokers.reading import OPERATOR, STRUCTURED, event, let_claim
 from tests.support.pipeline.fixtures import clock
 from webhooks_app import remove_tenant
 from webhooks_app.actions.retention import erase as erasure
+from webhooks_app.actions.retention import erase_steps
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.transactions import db_now
 from webhooks_app.events import record_drafts
@@ -149,7 +150,7 @@ def test_retry_waits_while_the_outbox_is_full(monkeypatch):
 @pytest.mark.parametrize("is_finished", [True, False])
 @pytest.mark.parametrize(("tenant_id", "expected"), [("acme", [9]), ("birch", [0, 1, 2, 9])])
 def test_erased_records_do_not_become_events(tenant_id, expected, is_finished, clock, monkeypatch):
-    monkeypatch.setattr(erasure, "REJECTED_BATCH_SIZE", 2)
+    monkeypatch.setattr(erase_steps, "REJECTED_BATCH_SIZE", 2)
     subscription = subscribe(tenant_id="acme")
     receive([plain(number) for number in range(3)])
     erasure.erase(OPERATOR, tenant_id=tenant_id)

@@ -23,6 +23,8 @@ WEBHOOKS_REPLAY = "webhooks:replay"
 WEBHOOKS_SECRETS = "webhooks:secrets"
 WEBHOOKS_MANAGE = "webhooks:manage"
 PERMISSIONS = (EVENTS_WRITE, WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE)
+# An erasure also affects the platform's own endpoints, so no key gets this permission by default.
+EVENTS_ERASE = "events:erase"
 SCOPES = ("platform", "partner", "tenant")
 ENVIRONMENTS = (None, "live", "test")
 # The lengths of the corresponding audit log columns.
@@ -101,7 +103,7 @@ class Actor:
 
 def operator(kind: str, actor_id: str, *, request_id: str = "") -> Actor:
     """Return an operator actor with platform scope and all permissions."""
-    return Actor(kind, actor_id, "platform", permissions=frozenset(PERMISSIONS), request_id=request_id)
+    return Actor(kind, actor_id, "platform", permissions={*PERMISSIONS, EVENTS_ERASE}, request_id=request_id)
 
 
 def _check_text(name: str, value: object, max_length: int) -> None:
@@ -137,6 +139,7 @@ def require_operator(actor: Actor) -> None:
 
 APP_LABEL: Final = "webhooks_app"
 VIEW_EVENT: Final = "view_event"
+DELETE_EVENT: Final = "delete_event"
 CHANGE_JOB: Final = "change_job"
 CHANGE_INBOUND: Final = "change_inboundevent"
 
@@ -146,6 +149,7 @@ VIEW_PERMISSIONS: Final = frozenset(
 # The Django permissions that correspond to each API permission.
 _DJANGO_PERMISSIONS: Final[Mapping[str, Collection[str]]] = {
     EVENTS_WRITE: {"add_event"},
+    EVENTS_ERASE: {DELETE_EVENT},
     WEBHOOKS_READ: VIEW_PERMISSIONS,
     WEBHOOKS_REPLAY: VIEW_PERMISSIONS | {"change_endpoint"},
     WEBHOOKS_SECRETS: VIEW_PERMISSIONS | {"change_endpoint"},
@@ -158,7 +162,11 @@ def staff_actor(user: Any, *, request_id: str = "") -> Actor:
     """Return an operator actor for a staff user, including the user's Django permissions."""
     granted = {f"{APP_LABEL}.{name}" for name in _STAFF_PERMISSIONS if _has_permission(user, name)}
     return Actor(
-        "staff", str(user.pk), "platform", permissions={*PERMISSIONS, *granted}, request_id=request_id
+        "staff",
+        str(user.pk),
+        "platform",
+        permissions={*PERMISSIONS, EVENTS_ERASE, *granted},
+        request_id=request_id,
     )
 
 

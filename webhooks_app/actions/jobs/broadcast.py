@@ -162,9 +162,13 @@ def _requeue_if_failed(actor: Actor, job: Job) -> bool:
 BroadcastTest = Callable[[Mapping[str, Any]], bool]
 
 
-def discard_broadcasts(channel: str) -> None:
+def discard_broadcasts(channel: str, environment: str | None) -> None:
     """Cancel the broadcasts to a channel that still store their payload, and remove the payload."""
-    cancel_broadcasts(lambda params: channel in split_channels(params["channels"]))
+    cancel_broadcasts(
+        lambda params: (
+            channel in split_channels(params["channels"]) and environment in (None, params["environment"])
+        )
+    )
 
 
 def cancel_broadcasts(is_selected: BroadcastTest) -> None:
@@ -198,7 +202,8 @@ def _select_unfinished() -> QuerySet[Job]:
 
 
 def _find_stored_ids(is_selected: BroadcastTest) -> list[str]:
-    return [job.public_id for job in _select_unfinished().defer("payload") if is_selected(job.params)]
+    jobs = _select_unfinished().defer("payload")
+    return [job.public_id for job in jobs if is_selected({**job.params, "environment": job.environment})]
 
 
 def _find_waiting_entries(is_selected: BroadcastTest) -> list[OutboxEntry]:
@@ -207,7 +212,8 @@ def _find_waiting_entries(is_selected: BroadcastTest) -> list[OutboxEntry]:
     for outbox_alias in set(settings.OUTBOX_DATABASES) - {settings.DATABASE}:
         with suppress(OutboxUnreachable):  # The caller's job reports this.
             entries += run_on_outbox(outbox_alias, lambda tx: list(select_job_entries(tx.alias)))
-    return [entry for entry in entries if is_selected(json.loads(str(entry.attributes))["params"])]
+    described = [(entry, json.loads(str(entry.attributes))["params"]) for entry in entries]
+    return [entry for entry, params in described if is_selected({**params, "environment": entry.environment})]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

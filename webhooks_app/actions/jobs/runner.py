@@ -24,7 +24,7 @@ from ...db.transactions import (
 )
 from ...models import Job
 from ...pipeline import publisher
-from ..retention.erase import EraseSteps
+from ..retention.erase_steps import EraseSteps
 from .broadcast import BroadcastSteps
 from .bulk_retry import RetrySteps
 from .job import ACTIVE_STATES, JobBatch, JobSteps, build_unclaimed_filter, clear_erasure_criteria

@@ -27,10 +27,10 @@ from ..deliveries.eligible import has_payload
 
 @dataclass(frozen=True, slots=True)
 class EventToErase:
-    """An event to erase. If its outbox is unreachable, the reference to the outbox entry is kept."""
+    """An event to erase. If its payload is in another database, the reference to that entry is kept."""
 
     id: int
-    is_unreachable: bool = False
+    is_elsewhere: bool = False
 
 
 @dataclass(slots=True)
@@ -48,7 +48,7 @@ def erase_events(tx: Tx, events: Sequence[EventToErase], now: datetime) -> Erasu
     """
     event_ids = [event.id for event in events]
     Event.objects.using(tx.alias).filter(pk__in=event_ids, erased_at=None).update(erased_at=now)
-    payload_count = _erase_bodies(tx, [event.id for event in events if not event.is_unreachable])
+    payload_count = erase_bodies(tx, [event.id for event in events if not event.is_elsewhere])
     _end_fan_out(tx, event_ids, now)
     deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=event_ids)
     erased = _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
@@ -75,7 +75,8 @@ def withdraw_pending(alias: str, endpoint_id: int) -> None:
             return
 
 
-def _erase_bodies(tx: Tx, event_ids: Collection[int]) -> int:
+def erase_bodies(tx: Tx, event_ids: Collection[int]) -> int:
+    """Clear the events' bodies and their references to the outbox, and return how many had either."""
     events = Event.objects.using(tx.alias).filter(pk__in=event_ids)
     # Without its salt, the evidence cannot be used to confirm a guess of the payload.
     Evidence.objects.using(tx.alias).filter(event_id__in=events.values("public_id")).update(salt=None)

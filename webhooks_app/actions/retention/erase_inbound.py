@@ -1,22 +1,22 @@
 """Erase the bodies and headers of inbound events, which are webhooks received from providers."""
 
-from collections.abc import Mapping
 from typing import Final
 
 from django.db.models import QuerySet
 
 from ...db import transactions
 from ...models import InboundEvent
+from .erase_criteria import Criteria
 
 State = InboundEvent.State
 ERASED: Final = "erased"
 
 
-def filter_inbound_events(alias: str, criteria: Mapping[str, str]) -> QuerySet[InboundEvent]:
+def filter_inbound_events(alias: str, criteria: Criteria) -> QuerySet[InboundEvent]:
     """Return the inbound events that match an erasure's criteria.
 
-    An inbound event has a tenant but no identity, subject or channel, so it matches only if `tenant_id` is
-    the only criterion.
+    An inbound event has a tenant and meets no other criterion, so it matches only if `tenant_id` is the only
+    one.
     """
     rows = InboundEvent.objects.using(alias)
     return rows.filter(**criteria, body__isnull=False) if criteria.keys() == {"tenant_id"} else rows.none()

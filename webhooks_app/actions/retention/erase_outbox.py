@@ -7,20 +7,18 @@ quarantined, which sets its `set_aside_at` column.
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
-from django.db.models import F, Max, Q
+from django.db.models import F, Max, Min, Q
 from django.utils.connection import ConnectionDoesNotExist
 
 from ... import conf
 from ...db import transactions
-from ...db.channels import has_any_channel
 from ...db.key_ranges import ScanResult, find_next_key, scan_key_ranges
-from ...db.keyset import MAX_SCANNED_ROWS, InArray, Key
+from ...db.keyset import MAX_SCANNED_ROWS, InArray
 from ...db.locks import acquire_lock, get_fan_out_lock_name
 from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, run_transaction
@@ -28,88 +26,18 @@ from ...models import Event, Job, OutboxEntry, OwnerSequence
 from ...pipeline import publisher
 from ..access import audit
 from ..access.actor import Actor, require_operator
+from ..jobs.rows import save_params
+from .erase_criteria import Criteria, match_entries
+from .erase_progress import ErasureProgress, OutboxCursors, erase_and_count
 
-MAX_CRITERION_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256, "channel": 128}
 # The length of the `Job.error` column.
 MAX_ERROR_LENGTH: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
 _FIX: Final = "make these DATABASES aliases reachable, then erase again"
-# A stored job that selects a channel can have this prefix in its `before` parameter.
-_CHANNEL_PREFIX: Final = "channel:"
-
-
-@dataclass(slots=True)
-class ErasureProgress:
-    """The state of an erasure between batches.
-
-    Attributes:
-        criteria: The values of `tenant_id`, `identity_id`, `subject` and `channel` to match.
-        before: Events recorded after this time are not erased.
-        outboxes: Maps the alias of each unfinished outbox to two primary keys: the key that the scan has
-            reached, and the outbox's highest key (None until it is queried).
-        unreachable: Maps the alias of each unreachable outbox to the name of the exception.
-        last_event_pk: The primary key of the last event to scan. None until the outboxes are finished.
-        event_key: The `occurred_at` and primary key that the scan of a tenant's events has reached.
-        in_flight_ids: The IDs of deliveries that were in flight.
-        counter_outboxes: The aliases of the outboxes in which the tenant's sequence counters must be deleted.
-    """
-
-    criteria: Mapping[str, str]
-    before: datetime
-    outboxes: dict[str, tuple[int, int | None]]
-    unreachable: dict[str, str]
-    last_event_pk: int | None
-    event_key: Key | None
-    in_flight_ids: list[int]
-    counter_outboxes: list[str]
-
-    @classmethod
-    def from_job(cls, job: Job) -> ErasureProgress:
-        """Load the progress from a job's parameters."""
-        params: Mapping[str, Any] = job.params
-        before = params.get("before")
-        return cls(
-            criteria={name: params[name] for name in MAX_CRITERION_LENGTHS if name in params},
-            before=job.created_at
-            if before is None
-            else datetime.fromisoformat(before.removeprefix(_CHANNEL_PREFIX)),
-            outboxes={
-                alias: (reached, last) for alias, (reached, last) in _load_outbox_cursors(params).items()
-            },
-            unreachable=dict(params.get("unreachable", {})),
-            last_event_pk=params.get("last"),
-            event_key=params.get("event_key"),
-            in_flight_ids=list(params.get("busy", [])),
-            counter_outboxes=list(params.get("counters", [])),
-        )
-
-    def to_params(self) -> dict[str, Any]:
-        """Serialize the progress as job parameters."""
-        return {
-            **self.criteria,
-            "before": self.before.isoformat(),
-            "outboxes": self.outboxes,
-            "unreachable": self.unreachable,
-            "last": self.last_event_pk,
-            "event_key": self.event_key and [str(self.event_key[0]), self.event_key[1]],
-            "busy": self.in_flight_ids,
-            "counters": self.counter_outboxes,
-        }
-
-    def format_error(self) -> str:
-        """Return the job's final error, or "" if every outbox was reachable."""
-        if not self.unreachable:
-            return ""
-        names = ", ".join(f"{alias} ({reason})" for alias, reason in sorted(self.unreachable.items()))
-        max_length = MAX_ERROR_LENGTH - len(f"{UNREACHABLE}: ; {_FIX}")
-        return (
-            f"{UNREACHABLE}: {names if len(names) <= max_length else names[: max_length - 1] + '…'}; {_FIX}"
-        )
-
-
-def _load_outbox_cursors(params: Mapping[str, Any]) -> Mapping[str, tuple[int, int | None]]:
-    cursors: Mapping[str, tuple[int, int | None]] | None = params.get("outboxes")
-    return dict.fromkeys(conf.current().OUTBOX_DATABASES, (0, None)) if cursors is None else cursors
+# An entry awaits fan-out while it is pending or quarantined. Each of these states has a partial index.
+_IS_WAITING: Final = Q(dispatched_at=None, set_aside_at=None) | Q(
+    dispatched_at=None, set_aside_at__isnull=False
+)
 
 
 def release_entries(actor: Actor, *, outbox_alias: str, ids: Collection[int]) -> int:
@@ -138,45 +66,22 @@ def release_entries(actor: Actor, *, outbox_alias: str, ids: Collection[int]) ->
     return len(event_ids)
 
 
-class MatchingEntry(NamedTuple):
-    """An outbox entry that matches an erasure. `is_pending` is true until its fan-out has finished."""
+class Entry(NamedTuple):
+    """The keys of an outbox entry. The event ID matters because a restored outbox can reuse primary keys."""
 
     id: int
     event_id: str
-    is_pending: bool
 
 
-def match_criteria(criteria: Mapping[str, str], match_columns: Callable[..., Q] = Q) -> Q:
-    """Return a filter for the outbox entries or events that have all of an erasure's criteria."""
-    condition = match_columns(**{name: value for name, value in criteria.items() if name != "channel"})
-    return condition & has_any_channel([criteria["channel"]]) if "channel" in criteria else condition
-
-
-def read_matching_entries(
-    tx: Tx, criteria: Mapping[str, str], before: datetime, *, between: tuple[int, int], limit: int
-) -> list[MatchingEntry]:
-    """Return the matching entries recorded up to `before`, in primary key order.
-
-    Args:
-        criteria: At least one of `tenant_id`, `identity_id`, `subject` and `channel`, with the value to
-            match.
-        between: `(low, high)`, to read only the entries with `low < pk <= high`.
-    """
-    low, high = between
-    return _read_entries(tx, criteria, before, Q(pk__gt=low, pk__lte=high), limit=limit)
-
-
-def _read_entries(
-    tx: Tx, criteria: Mapping[str, str], before: datetime, keys: Q, *, limit: int
-) -> list[MatchingEntry]:
+def read_matching_entries(tx: Tx, progress: ErasureProgress, condition: Q, *, limit: int) -> list[Entry]:
+    """Return the entries that an erasure covers and that meet the condition, in primary key order."""
     entries = OutboxEntry.objects.using(tx.alias).filter(
-        match_criteria(criteria), keys, recorded_at__lte=before
+        match_entries(progress.criteria), condition, recorded_at__lte=progress.before
     )
-    rows = entries.order_by("pk").values_list("pk", "event_id", "dispatched_at")[:limit]
-    return [MatchingEntry(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
+    return [Entry(*row) for row in entries.order_by("pk").values_list("pk", "event_id")[:limit]]
 
 
-# Each state of an entry has a partial index. One statement reads all three, because an entry can change its
+# Each state of an entry has a partial index. One statement reads them all, because an entry can change its
 # state at any time. The range and the order keep the planner from following the primary key instead.
 _LIST_KEYS_IN_STATE: Final = """
     SELECT id
@@ -190,27 +95,32 @@ _LIST_KEYS_IN_STATE: Final = """
         LIMIT %(count)s
     ) AS part
 """
-_ENTRY_STATES_SQL: Final = (
-    "dispatched_at IS NULL AND set_aside_at IS NULL",
-    "set_aside_at IS NOT NULL",
-    "dispatched_at IS NOT NULL AND tenant_id IS NOT NULL",
-)
-_LIST_TENANT_KEYS: Final = (
-    " UNION ".join(_LIST_KEYS_IN_STATE.format(state=state) for state in _ENTRY_STATES_SQL)
-    + " ORDER BY id LIMIT %(count)s"
-)
+_WAITING_STATES_SQL: Final = ("dispatched_at IS NULL AND set_aside_at IS NULL", "set_aside_at IS NOT NULL")
+_ALL_STATES_SQL: Final = (*_WAITING_STATES_SQL, "dispatched_at IS NOT NULL AND tenant_id IS NOT NULL")
 
 
 def _scan_tenant_entries(
-    tx: Tx, progress: ErasureProgress, after: int, last: int
-) -> ScanResult[MatchingEntry]:
-    """Return the matches among the tenant's next entries."""
+    tx: Tx, progress: ErasureProgress, states: Sequence[str], *, after: int, last: int
+) -> ScanResult[Entry]:
+    """Return the matches among the tenant's next entries in these states."""
+    query = " UNION ".join(_LIST_KEYS_IN_STATE.format(state=state) for state in states)
     params = {"tenant": progress.criteria["tenant_id"], "after": after, "count": MAX_SCANNED_ROWS}
-    keys = [key for (key,) in tx.query(_LIST_TENANT_KEYS, params) if key <= last]
-    found = _read_entries(tx, progress.criteria, progress.before, Q(InArray(F("pk"), keys)), limit=BATCH_SIZE)
+    keys = [key for (key,) in tx.query(f"{query} ORDER BY id LIMIT %(count)s", params) if key <= last]
+    found = read_matching_entries(tx, progress, Q(InArray(F("pk"), keys)), limit=BATCH_SIZE)
     if len(found) == BATCH_SIZE:
         return ScanResult(found, found[-1].id)
     return ScanResult(found, keys[-1] if len(keys) == MAX_SCANNED_ROWS else last)
+
+
+def _find_next_waiting(tx: Tx, after: int) -> int | None:
+    """Return a primary key after `after`, before which no entry awaits fan-out. None if none does."""
+    waiting = OutboxEntry.objects.using(tx.alias).filter(_IS_WAITING, pk__gt=after)
+    # The next query reads the whole backlog, so it is not used inside one.
+    if waiting.filter(pk__lte=after + BATCH_SIZE).exists():
+        return after + 1
+    # The sum keeps the planner from following the primary key through the fanned-out entries.
+    first: int | None = waiting.aggregate(first=Min(F("pk") + 0))["first"]
+    return first
 
 
 def find_next_entry(outbox_alias: str, after: int) -> int | None:
@@ -218,9 +128,11 @@ def find_next_entry(outbox_alias: str, after: int) -> int | None:
     return run_on_outbox(outbox_alias, lambda tx: find_next_key(OutboxEntry.objects.using(tx.alias), after))
 
 
-def count_matching_entries(tx: Tx, criteria: Mapping[str, str]) -> int:
+def count_matching_entries(tx: Tx, criteria: Criteria, recorded: Q) -> int:
     """Count the matching entries that are waiting for fan-out."""
-    entries = OutboxEntry.objects.using(tx.alias).filter(match_criteria(criteria), dispatched_at=None)
+    entries = OutboxEntry.objects.using(tx.alias).filter(
+        match_entries(criteria), recorded, dispatched_at=None
+    )
     # Pending and quarantined entries have separate indexes.
     return sum(entries.filter(set_aside_at__isnull=is_null).count() for is_null in (True, False))
 
@@ -230,14 +142,13 @@ def read_max_pk(tx: Tx) -> int:
     return OutboxEntry.objects.using(tx.alias).aggregate(last=Max("pk"))["last"] or 0
 
 
-def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> None:
-    """Delete entries by both primary key and event ID, because a restored outbox can reuse primary keys."""
-    delete_by_id(tx, ids, "event_id IN %(event_ids)s", event_ids=event_ids)
+def delete_entries(tx: Tx, entries: Collection[Entry]) -> None:
+    """Delete entries from the transaction's outbox."""
+    event_ids = [entry.event_id for entry in entries]
+    delete_by_id(tx, [entry.id for entry in entries], "event_id IN %(event_ids)s", event_ids=event_ids)
 
 
 BATCH_SIZE = 500
-
-Entry = tuple[int, str]
 
 
 class OutboxUnreachable(Exception):
@@ -252,19 +163,42 @@ class OutboxUnreachable(Exception):
         self.reason = reason
 
 
-def erase_from_outboxes(progress: ErasureProgress) -> int:
-    """Delete the next batch of matching entries, fanned out or not, from each unfinished outbox.
+def format_error(unreachable: Mapping[str, str]) -> str:
+    """Return the error of an erasure that could not reach these outboxes."""
+    names = ", ".join(f"{alias} ({reason})" for alias, reason in sorted(unreachable.items()))
+    max_length = MAX_ERROR_LENGTH - len(f"{UNREACHABLE}: ; {_FIX}")
+    return f"{UNREACHABLE}: {names if len(names) <= max_length else names[: max_length - 1] + '…'}; {_FIX}"
 
-    Return how many of them had not been fanned out.
-    """
-    awaiting_fan_out_count = 0
-    for outbox_alias in list(progress.outboxes):
+
+def erase_waiting_entries(job: Job, progress: ErasureProgress) -> None:
+    """Delete the next entries that await fan-out from each unfinished outbox."""
+    _erase_from_outboxes(job, progress, progress.outboxes, only_waiting=True)
+
+
+def erase_lost_entries(job: Job, progress: ErasureProgress) -> None:
+    """Delete the next entries whose events a restore has lost, from each outbox that may have some."""
+    _erase_from_outboxes(job, progress, progress.sweeps, only_waiting=False)
+
+
+def _erase_from_outboxes(
+    job: Job, progress: ErasureProgress, cursors: OutboxCursors, *, only_waiting: bool
+) -> None:
+    for outbox_alias in list(cursors):
+        after, last = cursors.pop(outbox_alias)
+        if outbox_alias in progress.unreachable:
+            continue
         try:
-            awaiting_fan_out_count += _erase_outbox_batch(progress, outbox_alias)
+            _finish_interrupted_deletion(job, outbox_alias)
+            if last is None:
+                last = run_on_outbox(outbox_alias, read_max_pk)
+            found = _scan_outbox(outbox_alias, progress, after, last, only_waiting=only_waiting)
+            if found.rows:
+                _delete_and_count(job, outbox_alias, found.rows)
         except OutboxUnreachable as error:
             progress.unreachable[outbox_alias] = error.reason
-            del progress.outboxes[outbox_alias]
-    return awaiting_fan_out_count
+        else:
+            if found.cursor < last:
+                cursors[outbox_alias] = (found.cursor, last)
 
 
 def erase_counters(progress: ErasureProgress) -> None:
@@ -292,51 +226,72 @@ def _has_partial_indexes(tx: Tx) -> bool:
     return connections[tx.alias].features.supports_partial_indexes
 
 
-def _erase_outbox_batch(progress: ErasureProgress, outbox_alias: str) -> int:
-    after, last = progress.outboxes[outbox_alias]
-    if last is None:
-        last = run_on_outbox(outbox_alias, read_max_pk)
+def _scan_outbox(
+    outbox_alias: str, progress: ErasureProgress, after: int, last: int, *, only_waiting: bool
+) -> ScanResult[Entry]:
+    def read(low: int, high: int, limit: int) -> Sequence[Entry]:
+        condition = Q(pk__gt=low, pk__lte=high) & (_IS_WAITING if only_waiting else Q())
+        return run_on_outbox(
+            outbox_alias, lambda tx: read_matching_entries(tx, progress, condition, limit=limit)
+        )
 
-    def read(low: int, high: int, limit: int) -> Sequence[MatchingEntry]:
-        def query(tx: Tx) -> list[MatchingEntry]:
-            return read_matching_entries(
-                tx, progress.criteria, progress.before, between=(low, high), limit=limit
-            )
+    def find_next(key: int) -> int | None:
+        if only_waiting:
+            return run_on_outbox(outbox_alias, lambda tx: _find_next_waiting(tx, key))
+        return find_next_entry(outbox_alias, key)
 
-        return run_on_outbox(outbox_alias, query)
-
+    if "event_ids" in progress.criteria:
+        found = read(after, last, BATCH_SIZE)
+        return ScanResult(found, found[-1].id if len(found) == BATCH_SIZE else last)
     # MySQL has no partial indexes, so `emit()` would have to write to an index of all entries by tenant.
     if "tenant_id" in progress.criteria and run_on_outbox(outbox_alias, _has_partial_indexes):
-        found = run_on_outbox(outbox_alias, lambda tx: _scan_tenant_entries(tx, progress, after, last))
-    else:
-        find_next = partial(find_next_entry, outbox_alias)
-        found = scan_key_ranges(
-            read, lambda entry: entry.id, after=after, last=last, limit=BATCH_SIZE, find_next=find_next
+        states = _WAITING_STATES_SQL if only_waiting else _ALL_STATES_SQL
+        return run_on_outbox(
+            outbox_alias, lambda tx: _scan_tenant_entries(tx, progress, states, after=after, last=last)
         )
-    delete_from_outbox(outbox_alias, [(entry.id, entry.event_id) for entry in found.rows])
-    if found.cursor >= last:
-        del progress.outboxes[outbox_alias]
-    else:
-        progress.outboxes[outbox_alias] = (found.cursor, last)
-    return sum(entry.is_pending for entry in found.rows)
+    return scan_key_ranges(
+        read, lambda entry: entry.id, after=after, last=last, limit=BATCH_SIZE, find_next=find_next
+    )
 
 
-def delete_from_outbox(outbox_alias: str, entries: Sequence[Entry]) -> None:
-    """Delete entries, passed as (primary key, event ID) pairs. Raise OutboxUnreachable on failure."""
-    ids, event_ids = [key for key, _ in entries], [event_id for _, event_id in entries]
-    alias = conf.current().DATABASE
-    # Mark the events first. A worker that then finds no payload withdraws the delivery instead of failing it.
-    events = Event.objects.using(alias).filter(public_id__in=event_ids, outbox_alias=outbox_alias)
-    events.filter(outbox_id__in=ids, erased_at=None).update(erased_at=transactions.db_now(alias))
-    run_on_outbox(outbox_alias, lambda tx: delete_entries(tx, ids, event_ids))
+def _delete_and_count(job: Job, outbox_alias: str, entries: Sequence[Entry]) -> None:
+    """Delete those of the entries that have no event. The others are erased together with their events."""
+    is_separate = outbox_alias != conf.current().DATABASE
+    note = f"deleting:{outbox_alias}"
+
+    def save_note(tx: Tx, now: datetime) -> int:
+        save_params(tx, job.pk, {**job.params, note: entries})
+        return 0
+
+    def delete(tx: Tx, now: datetime) -> int:
+        # A running fan-out may have read the entries, and be about to create their events.
+        acquire_lock(tx, name=get_fan_out_lock_name(outbox_alias))
+        events = Event.objects.using(tx.alias).filter(public_id__in=[entry.event_id for entry in entries])
+        fanned_out = set(events.values_list("outbox_alias", "outbox_id", "public_id"))
+        remaining = [entry for entry in entries if (outbox_alias, *entry) not in fanned_out]
+        if is_separate:
+            run_on_outbox(outbox_alias, lambda outbox: delete_entries(outbox, remaining))
+            save_params(tx, job.pk, job.params)
+        else:
+            delete_entries(tx, remaining)
+        return len(remaining)
+
+    if is_separate:  # The deletion commits before its count, so a note lets the next worker count it.
+        erase_and_count(job, save_note)
+    erase_and_count(job, delete)
 
 
-def count_awaiting_fan_out(criteria: Mapping[str, str]) -> int:
+def _finish_interrupted_deletion(job: Job, outbox_alias: str) -> None:
+    if entries := job.params.pop(f"deleting:{outbox_alias}", None):
+        _delete_and_count(job, outbox_alias, [Entry(*entry) for entry in entries])
+
+
+def count_awaiting_fan_out(criteria: Criteria, recorded: Q) -> int:
     """Count the matching entries that are waiting for fan-out in all reachable outboxes."""
     count = 0
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):
-            count += run_on_outbox(outbox_alias, lambda tx: count_matching_entries(tx, criteria))
+            count += run_on_outbox(outbox_alias, lambda tx: count_matching_entries(tx, criteria, recorded))
     return count
 
 

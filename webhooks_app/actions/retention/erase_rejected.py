@@ -3,7 +3,7 @@
 from django.db.models import Q, QuerySet
 
 from ...models import Job, RefusedRecord
-from .erase_outbox import ErasureProgress
+from .erase_progress import ErasureProgress
 
 
 def erase_whole_records(alias: str, progress: ErasureProgress, limit: int) -> int:

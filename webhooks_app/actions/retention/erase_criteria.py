@@ -1,0 +1,168 @@
+"""Validate the criteria of an erasure, and find the events that meet all of them.
+
+| Criterion | An event meets it if |
+|---|---|
+| `tenant_id`, `identity_id`, `subject` | It has this value. |
+| `channel` | It has this channel. |
+| `owners` | Its owner is one of these `[kind, ID]` pairs. |
+| `event_ids` | It has one of these IDs, or shares its payload with such an event through a replay. |
+| `environment`, `partner_id` | It has this value. These only limit an erasure to its caller's scope. |
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+from django.db import connections
+from django.db.models import F, Q
+
+from ...core.ids import IdError, alternate_event_id, check_event_id, tenant_event_id
+from ...core.matching.channels import clean_channel
+from ...core.validation import InvalidValue
+from ...db.channels import has_any_channel
+from ...db.keyset import InArray
+from ...db.transactions import open_cursor
+from ...models import Event
+from ...models.search_key import SearchKey, match_exactly
+from ..endpoints.fields import ENVIRONMENTS, ErrorCollector, clean_text
+
+type Criteria = Mapping[str, Any]
+
+MAX_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256, "channel": 128}
+MAX_OWNER_KIND_LENGTH: Final = 64
+MAX_OWNER_ID_LENGTH: Final = 128
+MAX_OWNERS: Final = 10_000
+MAX_EVENT_IDS: Final = 1_000
+SELECTORS: Final = (*MAX_LENGTHS, "owners", "event_ids")
+CRITERIA: Final = (*SELECTORS, "environment", "partner_id")
+# An index finds the events that meet one of these criteria.
+_INDEXED: Final = ("event_ids", "owners", "subject", "identity_id")
+
+# With a long list of owners, PostgreSQL would read the whole table. The query therefore runs for each owner,
+# and its order keeps PostgreSQL from turning those lookups into a join.
+_LIST_KEYS_OF_OWNER: Final = """
+    SELECT id
+    FROM webhooks_app_event
+    WHERE {column_key} = {owner_key}
+        AND owner_id = %(owner)s
+        AND owner_kind = %(kind)s
+        {tenant_condition}
+    ORDER BY id
+"""
+
+
+def clean_criteria(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the criteria that are not None. Raise InvalidRequest if there is none, or one is invalid."""
+    criteria = {name: value for name, value in arguments.items() if value is not None}
+    errors = ErrorCollector()
+    for name, value in criteria.items():
+        errors.check(_validate_criterion, name, value)
+    if not criteria:
+        errors.add("tenant_id", "give a tenant, an owner, an event ID, an identity, a subject or a channel")
+    errors.raise_if_any()
+    return criteria
+
+
+def _validate_criterion(name: str, value: Any) -> None:
+    if name == "owners":
+        _check_count(name, value, MAX_OWNERS)
+        for kind, owner_id in value:
+            clean_text(name, kind, at_most=MAX_OWNER_KIND_LENGTH)
+            clean_text(name, owner_id, at_most=MAX_OWNER_ID_LENGTH)
+    elif name == "event_ids":
+        _check_count(name, value, MAX_EVENT_IDS)
+        try:
+            for event_id in value:
+                check_event_id(event_id)
+        except IdError as error:
+            raise InvalidValue(name, str(error)) from None
+    else:
+        clean_text(name, value, at_most=MAX_LENGTHS[name])
+    if name == "channel" and clean_channel(name, value) != value:
+        raise InvalidValue(name, "must not start or end with whitespace")
+
+
+def _check_count(name: str, values: Sequence[object], limit: int) -> None:
+    if not 0 < len(values) <= limit:
+        raise InvalidValue(name, f"must have 1 to {limit:,} items")
+
+
+def is_indexed(criteria: Criteria) -> bool:
+    """Return whether `list_event_keys()` can find the events."""
+    return any(name in criteria for name in _INDEXED)
+
+
+def match_entries(criteria: Criteria) -> Q:
+    """Return a filter for the outbox entries that meet the criteria. An entry has no partner."""
+    condition = _match_values(criteria, Q)
+    if "event_ids" in criteria:
+        condition &= Q(event_id__in=_list_public_ids(criteria))
+    if "owners" in criteria:
+        condition &= match_owners(criteria["owners"])
+    return condition
+
+
+def match_events(criteria: Criteria) -> Q:
+    """Return a filter for events. It omits `owners` and `event_ids`, which `list_event_keys()` applies."""
+    condition = _match_values(criteria, Q)
+    return condition & Q(partner_id=criteria["partner_id"]) if "partner_id" in criteria else condition
+
+
+def _match_values(criteria: Criteria, match_columns: Callable[..., Q]) -> Q:
+    names = criteria.keys() & {"tenant_id", "identity_id", "subject", "environment"}
+    condition = match_columns(**{name: criteria[name] for name in sorted(names)})
+    return condition & has_any_channel([criteria["channel"]]) if "channel" in criteria else condition
+
+
+def match_owners(owners: Sequence[Sequence[str]]) -> Q:
+    """Return a filter for the rows whose `owner_kind` and `owner_id` are one of these pairs."""
+    ids_by_kind: dict[str, list[str]] = {}
+    for kind, owner_id in owners:
+        ids_by_kind.setdefault(kind, []).append(owner_id)
+    return Q(*(Q(owner_kind=kind, owner_id__in=ids) for kind, ids in ids_by_kind.items()), _connector=Q.OR)
+
+
+def list_event_keys(alias: str, criteria: Criteria) -> list[int]:
+    """Return sorted primary keys from an index. Those events must still meet `match_events()`."""
+    key_sets = []
+    if "event_ids" in criteria:
+        key_sets.append(_find_keys_by_id(alias, criteria))
+    if "owners" in criteria:
+        key_sets.append(_find_keys_by_owner(alias, criteria))
+    if key_sets:
+        return sorted(set.intersection(*key_sets))
+    events = Event.objects.using(alias).filter(_match_values(criteria, match_exactly))
+    return sorted(events.values_list("pk", flat=True))
+
+
+def _list_public_ids(criteria: Criteria) -> list[str]:
+    """A tenant's event can be stored under an ID that is derived from the one that its creator chose."""
+    public_ids = list(criteria["event_ids"])
+    if tenant_id := criteria.get("tenant_id"):
+        for event_id in criteria["event_ids"]:
+            for environment in ENVIRONMENTS:
+                public_ids.append(alternate_event_id(event_id, tenant_id, environment))
+                public_ids += {
+                    tenant_event_id(tenant_id, event_id, partner=partner_id, environment=environment)
+                    for partner_id in (None, criteria.get("partner_id"))
+                }
+    return public_ids
+
+
+def _find_keys_by_id(alias: str, criteria: Criteria) -> set[int]:
+    events = Event.objects.using(alias)
+    named = events.filter(InArray(F("public_id"), _list_public_ids(criteria)))
+    originals = {replay_of or key for key, replay_of in named.values_list("pk", "replay_of")}
+    return originals.union(events.filter(InArray(F("replay_of"), originals)).values_list("pk", flat=True))
+
+
+def _find_keys_by_owner(alias: str, criteria: Criteria) -> set[int]:
+    tenant_id = criteria.get("tenant_id")
+    vendor = connections[alias].vendor
+    query = _LIST_KEYS_OF_OWNER.format(
+        column_key=SearchKey.build_sql("owner_id", vendor),
+        owner_key=SearchKey.build_sql("%(owner)s", vendor),
+        tenant_condition="" if tenant_id is None else "AND tenant_id = %(tenant)s",
+    )
+    owners = ({"kind": "text", "owner": "text"}, [tuple(owner) for owner in criteria["owners"]])
+    with open_cursor(alias) as tx:
+        return {key for (key,) in tx.query_for_each(query, {"tenant": tenant_id}, owners)}

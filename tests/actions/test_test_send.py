@@ -86,7 +86,9 @@ def test_health_state_is_unchanged(endpoint, receiver, status, breaker):
     after = [list(model.objects.values()) for model in (EndpointState, EndpointSecret, Endpoint, Delivery)]
     # The successful test is shown to users.
     assert bool(after[0][0].pop("tested_at")) == (status == 200)
+    assert bool(after[0][0].pop("test_failed_at")) == (status != 200)
     assert before[0][0].pop("tested_at") is None
+    assert before[0][0].pop("test_failed_at") is None
     assert after == before
     assert (Event.objects.count(), OutboxEntry.objects.count()) == (1, 1)
     assert waiting.attempt_rows.count() == 0

@@ -102,7 +102,7 @@ def test_a_test_that_fails_enables_nothing(moved: Endpoint, receiver: Receiver, 
     receiver.status = status
     before = EndpointState.objects.values().get()
     sending.send_test(tenant(), moved)
-    assert EndpointState.objects.values().get() == before
+    assert {**EndpointState.objects.values().get(), "test_failed_at": None} == before
     receiver.status = 204
     sending.send_test(tenant(), moved)
     assert state().enabled
@@ -182,7 +182,7 @@ def test_endpoints_disabled_for_other_reasons_stay_disabled(endpoint: Endpoint, 
     disable(tenant(), endpoint, reason=reason)
     before = EndpointState.objects.values().get()
     assert sending.send_test(tenant(), endpoint).status == "succeeded"
-    assert {**EndpointState.objects.values().get(), "tested_at": None} == before
+    assert {**EndpointState.objects.values().get(), "tested_at": None, "test_failed_at": None} == before
     enable(tenant(), endpoint)
     assert state().enabled
 

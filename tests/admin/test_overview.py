@@ -74,9 +74,9 @@ def test_fixed_endpoint_offers_recovery(boss: Client, failing: Endpoint) -> None
     assert "Recover events" in text(boss, link.replace("&amp;", "&"))
 
 
-def test_successful_test_marks_endpoint_as_working(boss: Client, failing: Endpoint) -> None:
+def test_successful_test_marks_endpoint_as_unconfirmed(boss: Client, failing: Endpoint) -> None:
     state(failing, last_failure_at=NOW - HOUR, tested_at=NOW)
-    assert "Order sync Working again" in text(boss)
+    assert "Order sync Unconfirmed A test succeeded" in text(boss)
     state(failing, last_failure_at=NOW + HOUR)
     assert "1 of 1 endpoints is failing" in text(boss)
 

@@ -29,6 +29,7 @@ INITIAL_HEALTH = {
         "successes": 0,
     },
     "consecutive_failures": 0,
+    "is_working": False,
     "failing_since": None,
     "disable_progress": 0.0,
     "warnings": 0,

@@ -38,7 +38,10 @@ def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, o
     inspector.check("webhook-tested")
     scene.set_response("acme", HEALTHY)
     operator.sends_a_test()
-    operator.reads("Test succeeded: HTTP status 200", "Working again. 6 events were missed")
+    operator.reads(
+        "Test succeeded: HTTP status 200",
+        "A test succeeded, but the latest real event failed. 6 events were missed",
+    )
 
     operator.asks_to_recover()
     operator.reads("Since the first failure")

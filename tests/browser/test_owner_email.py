@@ -43,10 +43,11 @@ def test_customer_goes_from_the_email_to_a_recovered_endpoint(scene, inspector, 
     customer.reads("3 events were missed", "Recover 3")
     inspector.check("portal-enabled-again")
     customer.presses("Send test event")
-    customer.reads("Order sync is ready")
+    customer.reads("A test succeeded, but the latest real event failed")
+    scene.orders("acme", 4)
     follow_email("Endpoint is working again: Order sync")
     customer.reads("Since the first failure")
     customer.presses("Recover 3")
     customer.page.wait_for_url("**/recoveries/**")
     scene.work()
-    assert Delivery.objects.filter(state="delivered", event__type="order.paid").count() == 3
+    assert Delivery.objects.filter(state="delivered", event__type="order.paid").count() == 4

@@ -56,9 +56,14 @@ def test_outage_ends_with_everything_delivered(scene, inspector, live_server, se
 
     scene.set_response("acme", HEALTHY)
     customer.presses("Send test event")
-    customer.reads("Order sync is ready", "24 events are waiting for a later retry.", "Recover 24")
+    customer.reads(
+        "A test succeeded, but the latest real event failed",
+        "24 events are waiting for a later retry.",
+        "Recover 24",
+    )
     inspector.check("repair-tested")
 
+    scene.orders("acme", 9999)
     body = read_email("Endpoint is working again: Order sync")
     assert "Recover them to receive them now." in body
     customer.page.goto(body.split()[-1])

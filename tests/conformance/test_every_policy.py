@@ -302,5 +302,5 @@ def test_test_delivery_has_no_side_effects(simulation: Simulation, policy: str, 
     attempt = simulation.act(lambda: send_test(OPERATOR, simulation.endpoint))
     assert (attempt.number, attempt.trigger, attempt.delivery_id) == (1, "test", None)
     simulation.wait(hours=1)
-    assert {**EndpointState.objects.values().get(), "tested_at": None} == before
+    assert {**EndpointState.objects.values().get(), "tested_at": None, "test_failed_at": None} == before
     assert simulation.requests == 1

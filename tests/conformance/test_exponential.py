@@ -290,7 +290,7 @@ def test_test_delivery_does_not_affect_breaker(simulation: Simulation):
     simulation.consumer.answer(OK, SERVER_ERROR, OK)
     for _ in range(3):
         simulation.act(lambda: send_test(OPERATOR, endpoint))
-    assert {**EndpointState.objects.values().get(), "tested_at": None} == before
+    assert {**EndpointState.objects.values().get(), "tested_at": None, "test_failed_at": None} == before
 
 
 @pytest.mark.slow

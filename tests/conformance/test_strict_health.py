@@ -234,7 +234,7 @@ def test_test_delivery_does_not_affect_health(simulation: Simulation):
     for response in (OK, *[SERVER_ERROR] * 10, GONE):
         simulation.consumer.answer(response)
         simulation.act(lambda: send_test(OPERATOR, endpoint))
-    assert {**EndpointState.objects.values().get(), "tested_at": None} == before
+    assert {**EndpointState.objects.values().get(), "tested_at": None, "test_failed_at": None} == before
     assert Attempt.objects.filter(trigger="test").count() == 12
     simulation.wait(seconds=29)
     assert simulation.breaker == "open"

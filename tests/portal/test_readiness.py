@@ -131,7 +131,7 @@ def test_overview_does_not_say_that_an_expired_endpoint_works(create, receiver, 
     endpoint = create()
     fail(receiver, 1)
     Delivery.objects.update(state="exhausted", finished_at=timezone.now())
-    run_test(portal, endpoint)
+    send(1)
     assert "Working again" in text_of(admin_client.get("/admin/webhooks_app/"))
     OBSTACLES["expired"][0](endpoint)
     text = text_of(admin_client.get("/admin/webhooks_app/"))

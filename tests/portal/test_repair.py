@@ -82,7 +82,7 @@ def test_retries_that_are_no_longer_subscribed_to_are_not_offered(create, receiv
     fail(receiver, 2)
     endpoints.update(endpoint, event_types=["order.shipped"])
     page = portal.post(f"/portal/{endpoint.public_id}/test/", follow=True)
-    assert "is ready" in text_of(page)
+    assert "A test succeeded" in text_of(page)
     assert not re.search(r"Recover \d", text_of(page))
 
 

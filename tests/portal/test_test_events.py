@@ -18,7 +18,7 @@ from webhooks_app.models import Attempt
 __all__ = ["clock", "receiver"]
 
 PLAIN = {"message": "hello"}
-REJECTED = "A test succeeded, but the latest real event was rejected"
+REJECTED = "A test succeeded, but the latest real event"
 
 
 @pytest.fixture
@@ -80,10 +80,8 @@ def test_other_tests_keep_their_data(receiver, customer, configure):
     assert (len(receiver.posts), read_data(receiver)) == (3, PLAIN)
 
 
-@pytest.mark.parametrize(("status", "is_rejected"), [(400, True), (401, True), (503, False)])
-def test_only_a_delivery_confirms_that_rejections_have_ended(
-    receiver, customer, admin_client, clock, status, is_rejected
-):
+@pytest.mark.parametrize("status", [400, 401, 503])
+def test_only_a_delivery_confirms_that_failures_have_ended(receiver, customer, admin_client, clock, status):
     endpoint = create(receiver, policy_overrides={"waits": []})
     receiver.status = status
     deliver()
@@ -97,8 +95,8 @@ def test_only_a_delivery_confirms_that_rejections_have_ended(
         return [*portal, *(read(admin_client, url) for url in urls)]
 
     for page in read_pages():
-        assert (REJECTED in page) is is_rejected
-        assert bool(re.search(r"is ready|[Ww]orking again|</svg>\s*Working\s*<", page)) is not is_rejected
+        assert REJECTED in page
+        assert not re.search(r"is ready|[Ww]orking again|</svg>\s*Working\s*<", page)
     assert "Recover 1" in read(customer, result)
     clock.advance(seconds=60)
     assert deliver().state == "delivered"
@@ -141,7 +139,7 @@ def test_no_example_is_offered_if_none_can_be_made_up(receiver, customer):
     assert not Attempt.objects.exists()
 
 
-def test_corrected_url_is_ready_after_a_test(receiver, customer, clock):
+def test_corrected_url_needs_a_delivery_too(receiver, customer, clock):
     endpoint = create(receiver, policy_overrides={"waits": []})
     receiver.status = 404
     deliver()
@@ -149,5 +147,5 @@ def test_corrected_url_is_ready_after_a_test(receiver, customer, clock):
     receiver.status = 200
     endpoints.update(endpoint, url=receiver.url("corrected"))
     page = read(customer, run_test(customer, endpoint))
-    assert "is ready" in page
-    assert REJECTED not in page
+    assert "is ready" not in page
+    assert REJECTED in page

@@ -20,9 +20,8 @@ def describe_endpoint_status(summary: EndpointSummary, now: datetime) -> str:
         since = state.first_failure_at if status is EndpointStatus.FAILING else summary.account.delayed_since
         return format_html("Since {}. {}", render_time(since, now), cause) if since else cause
     if status is EndpointStatus.UNCONFIRMED:
-        return f"Last failure: {cause}"
-    if status is EndpointStatus.WORKING and state.has_passed_only_test:
-        return "A test succeeded, but the latest real event was rejected"
+        only_tested = "A test succeeded, but the latest real event failed"
+        return only_tested if state.has_passed_test else f"Last failure: {cause}"
     if status is EndpointStatus.WORKING and state.last_success_at:
         return format_html("Last delivered {}", render_time(state.last_success_at, now))
     if status is EndpointStatus.WORKING:

@@ -239,19 +239,22 @@ class Endpoint(TolerantJsonModel):
 # current URL. Nothing shows that the receiver wants the events, so UNPROVEN_RATE_LIMIT applies.
 UNPROVEN = models.Q(last_success_at=None) & (models.Q(retried__gt=0) | models.Q(failed__gt=0))
 
+# A test has succeeded, and no test or resend has failed since.
+_TESTED = models.Q(state__tested_at__isnull=False) & (
+    models.Q(state__test_failed_at=None) | models.Q(state__tested_at__gt=models.F("state__test_failed_at"))
+)
+
 # A filter on Endpoint for the endpoints whose latest attempt failed, unless a test event has succeeded since.
 # The UI and alerts use this filter. The circuit breaker and automatic disabling do not take test events into
 # account.
-FAILING = models.Q(state__consecutive_failures__gt=0) & ~models.Q(
-    state__tested_at__gt=models.F("state__last_failure_at")
+FAILING = models.Q(state__consecutive_failures__gt=0) & ~(
+    _TESTED & models.Q(state__tested_at__gt=models.F("state__last_failure_at"))
 )
 
 
-# A filter on Endpoint for the endpoints that have accepted a delivery or a test since their last failure.
-WORKED = (
-    models.Q(state__last_success_at__gte=models.F("state__last_failure_at"))
-    | models.Q(state__tested_at__gte=models.F("state__last_failure_at"))
-    | (models.Q(state__last_failure_at=None) & ~models.Q(state__last_success_at=None, state__tested_at=None))
+# A filter on Endpoint that matches `EndpointState.has_worked`.
+WORKED = models.Q(state__last_success_at__gte=models.F("state__last_failure_at")) | (
+    models.Q(state__last_failure_at=None) & (models.Q(state__last_success_at__isnull=False) | _TESTED)
 )
 
 
@@ -320,6 +323,9 @@ class EndpointState(models.Model):
     last_failure_at = models.DateTimeField(null=True)
     last_success_at = models.DateTimeField(null=True)
     tested_at = models.DateTimeField(null=True, help_text="When the last successful test started.")
+    test_failed_at = models.DateTimeField(
+        null=True, help_text="When a test or resend last failed, unless a test has succeeded since."
+    )
     polled_at = models.DateTimeField(null=True, help_text="When a consumer last pulled events.")
     # Lets the offers of a pull endpoint grow again after timeouts. See `core.pull`.
     offer_credit = models.SmallIntegerField(default=0, db_default=0)
@@ -437,27 +443,37 @@ class EndpointState(models.Model):
 
     @property
     def has_passed_test(self) -> bool:
-        """Whether an attempt has failed, and a test has succeeded since the last one that did."""
-        tested_at, failed_at = self.tested_at, self.last_failure_at
-        return tested_at is not None and failed_at is not None and tested_at > failed_at
-
-    @property
-    def has_passed_only_test(self) -> bool:
-        """Whether a test has succeeded, although the receiver rejected the latest delivery with a 4xx status.
-
-        A receiver can accept a test's body and reject those of real events. A new URL resets the count of
-        failures, so the old URL's responses do not count.
-        """
-        return self.consecutive_failures > 0 and self.last_error == "status_4xx" and self.has_passed_test
+        """Whether a test has succeeded, and no attempt, test or resend has failed since."""
+        tested_at = self.tested_at
+        failures = filter(None, (self.last_failure_at, self.test_failed_at))
+        return tested_at is not None and all(tested_at > failed_at for failed_at in failures)
 
     @property
     def has_worked(self) -> bool:
-        """Whether a delivery or a test has succeeded since the last failure. Matches the WORKED filter.
+        """Whether a success counts as proof that the receiver accepts events. Matches the WORKED filter.
 
-        Enabling an endpoint or changing its URL resets the count of failures, but proves nothing.
+        Once a real event has failed, only a delivery counts, because a receiver can accept tests and reject
+        real events. Enabling the endpoint or changing its URL proves nothing.
         """
-        successes = filter(None, (self.last_success_at, self.tested_at))
-        return any(self.last_failure_at is None or at >= self.last_failure_at for at in successes)
+        if self.last_failure_at is None:
+            return self.last_success_at is not None or self.has_passed_test
+        return self.last_success_at is not None and self.last_success_at >= self.last_failure_at
+
+    @property
+    def is_working(self) -> bool:
+        """Whether pages, the API and emails may call the endpoint working, unless it is stopped."""
+        return self.has_worked and not self.is_failing
+
+    @property
+    def has_passed_only_test(self) -> bool:
+        """Whether a test has succeeded since the last real event failed, but no delivery has."""
+        return self.has_passed_test and not self.has_worked
+
+    @property
+    def has_failed_last(self) -> bool:
+        """Whether no request has succeeded since the last failed attempt, not even a test."""
+        has_succeeded = self.has_worked or self.has_passed_test
+        return self.is_failing or (self.last_failure_at is not None and not has_succeeded)
 
     @property
     def is_ignored(self) -> bool:

@@ -172,7 +172,8 @@ def _find_due_stage(
     # An email describes the latest failure, so that must not be one of an outage of the sender's network.
     if outage and state.last_failure_at and outage.includes(state.last_failure_at):
         is_failing = False
-    is_working = not state.is_failing and not DISABLED.is_met(endpoint)
+    # A poll alone ends the incident of a pull endpoint that has never failed.
+    is_working = (state.is_working or state.last_failure_at is None) and not DISABLED.is_met(endpoint)
     condition = EndpointCondition(
         failing_since=_get_latest(state.first_failure_at, state.failing_from, state.tested_at)
         if is_failing

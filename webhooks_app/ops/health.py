@@ -44,8 +44,8 @@ class EndpointStatus(StrEnum):
     FAILING = "Failing"
     NOT_READY = "Not ready"  # It seems healthy, but will not receive the next event. See `pages.readiness`.
     WORKING = "Working"
-    UNCONFIRMED = "Unconfirmed"  # The failures were reset, but no delivery or test has succeeded since.
-    NEW = "New"  # The endpoint has had no failure, and no successful delivery or test.
+    UNCONFIRMED = "Unconfirmed"  # It is no longer failing, but no real event has been delivered since.
+    NEW = "New"  # No real event has been attempted, and the latest test, if any, has failed.
 
 
 # The statuses that only describe recent results.
@@ -62,7 +62,7 @@ def get_endpoint_status(endpoint: Endpoint, *, is_stalled: bool = False) -> Endp
         EndpointStatus.STALLED: is_stalled,
         EndpointStatus.NOT_POLLED: holds.NOT_POLLED.is_met(endpoint),
         EndpointStatus.FAILING: state.is_failing,
-        EndpointStatus.WORKING: state.has_worked,
+        EndpointStatus.WORKING: state.is_working,
         EndpointStatus.UNCONFIRMED: state.last_failure_at is not None,
     }
     return next(

@@ -97,7 +97,9 @@ class Issue:
 
     @property
     def has_recovered(self) -> bool:
-        """Whether the endpoint is receiving events again."""
+        """Whether the endpoint is working again, or has at least passed a test."""
+        if self.endpoint_status is EndpointStatus.UNCONFIRMED:
+            return self.endpoint.state.has_passed_test
         return self.endpoint_status is EndpointStatus.WORKING
 
 

@@ -46,6 +46,7 @@ _QUERIES: Final = {
             enabled,
             paused_at,
             tested_at,
+            test_failed_at,
             dismissed_at,
             progress_at,
             delivered,
@@ -66,7 +67,7 @@ _QUERIES: Final = {
     """,
 }
 _STATE_FIELDS: Final = (
-    *("enabled", "paused_at", "held_from", "tested_at", "dismissed_at", "health_warning"),
+    *("enabled", "paused_at", "held_from", "tested_at", "test_failed_at", "dismissed_at", "health_warning"),
     *("consecutive_failures", "delivered", "retried", "failed", "dead_lettered"),
 )
 

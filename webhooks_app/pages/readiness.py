@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import wraps
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from django.conf import settings
 from django.utils.translation import gettext
@@ -20,8 +20,6 @@ from ..ops.health import EndpointStatus, get_account_status
 from ..ops.undelivered.account import Account
 from .deliveries import HOLD_MESSAGES, get_hold_reason
 
-_HEALTHY_STATUSES: Final = {EndpointStatus.WORKING, EndpointStatus.NEW}
-
 
 class PageStatus(NamedTuple):
     """The status that pages show. `unready_reason` is empty unless the status is NOT_READY."""
@@ -32,7 +30,9 @@ class PageStatus(NamedTuple):
 
 def is_ready(account: Account) -> bool:
     """Return whether nothing is known to keep the next event from reaching the endpoint."""
-    return get_account_status(account) in _HEALTHY_STATUSES and not get_page_status(account).unready_reason
+    return (
+        _seems_healthy(account, get_account_status(account)) and not get_page_status(account).unready_reason
+    )
 
 
 def get_page_status(account: Account, owner_reason: str | None = None) -> PageStatus:
@@ -41,14 +41,20 @@ def get_page_status(account: Account, owner_reason: str | None = None) -> PageSt
     A list passes `owner_reason`, so that the owner is not looked up for each row.
     """
     status = get_account_status(account)
-    if status not in _HEALTHY_STATUSES:
+    if not _seems_healthy(account, status):
         return PageStatus(status)
     reasons = list_obstacles(account, owner_reason)
     if account.endpoint.ordering == Endpoint.Ordering.FIFO and account.later_retries:
         reasons.append(gettext("This endpoint receives events in order, so a retry holds back later events."))
     if reasons:
         return PageStatus(EndpointStatus.NOT_READY, " ".join(reasons))
-    return PageStatus(EndpointStatus.UNCONFIRMED if account.endpoint.state.has_passed_only_test else status)
+    return PageStatus(status)
+
+
+def _seems_healthy(account: Account, status: EndpointStatus) -> bool:
+    if status is EndpointStatus.UNCONFIRMED:
+        return account.endpoint.state.has_passed_test
+    return status in {EndpointStatus.WORKING, EndpointStatus.NEW}
 
 
 def explain_shared_owner(endpoints: Sequence[Endpoint]) -> str:

@@ -69,7 +69,7 @@ def build_recovery_offer(account: Account) -> RecoveryOffer | None:
         return None
     if retries == total:
         advice = gettext("Recover to send now instead of waiting.")
-    elif status is EndpointStatus.WORKING and account.endpoint.state.has_passed_only_test:
+    elif status is EndpointStatus.UNCONFIRMED and account.endpoint.state.has_passed_test:
         advice = gettext("Missed events are sent only if you recover them.")
     elif status is EndpointStatus.WORKING:
         advice = gettext("The endpoint is working again. Missed events are sent only if you recover them.")

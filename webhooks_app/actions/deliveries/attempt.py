@@ -94,6 +94,9 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
         raise ActionError("the delivery cannot be sent at the moment", code="unavailable")
     attempt = Attempt.objects.select_related("delivery").get(pk=outcome.attempt_id)
     with transaction.atomic(using=alias):
+        if attempt.error:
+            resent = EndpointState.objects.filter(pk=row.endpoint_id, endpoint__url=row.endpoint.url)
+            resent.update(test_failed_at=attempt.created_at)
         details = {"delivery": row.public_id, "attempt": attempt.public_id, "status": attempt.status}
         audit.record(actor, "delivery.resent", row.endpoint, details={**details, "error": attempt.error})
     return attempt
@@ -169,12 +172,12 @@ def send_test(
     """Send one `webhook.test` event and return the attempt, whether or not it succeeded.
 
     Test events can be sent to disabled and paused endpoints. They are never retried, fanned out or replayed,
-    and do not affect failure counts, the retry schedule, the circuit breaker or the concurrency limit. After
-    a successful test, the endpoint is shown as healthy until a delivery fails. If the endpoint was disabled
-    with the reason `url_changed` or `unverified`, a successful test enables it. If the URL_PROOF setting
-    selects a URL verification method, the test of such an endpoint succeeds only if the receiver passes that
-    verification. The receiver must either echo a random value (`challenge`) or allow the requests in its
-    response to OPTIONS (`handshake`).
+    and do not affect failure counts, the retry schedule, the circuit breaker or the concurrency limit. A
+    successful test makes a new endpoint count as working, but not one whose real events have failed. If the
+    endpoint was disabled with the reason `url_changed` or `unverified`, a successful test enables it. If the
+    URL_PROOF setting selects a URL verification method, the test of such an endpoint succeeds only if the
+    receiver passes that verification. The receiver must either echo a random value (`challenge`) or allow the
+    requests in its response to OPTIONS (`handshake`).
 
     An HTTP request has the header `webhook-test: true`.
 
@@ -259,24 +262,32 @@ def send_test(
             ),
         )
     _populate_attempt(attempt, config, sent)
-    is_success = not attempt.error and not forged
-    with transaction.atomic(using=alias):
-        attempt.save(using=alias, force_insert=True)
-        if is_success:
-            tested = EndpointState.objects.filter(pk=current.pk, endpoint__url=config.url)
-            tested.update(tested_at=now)
-        details = {
-            "attempt": attempt.public_id,
-            "trigger": trigger,
-            "status": attempt.status,
-            "error": attempt.error,
-        }
-        audit.record(actor, "webhook.tested", current, details=details)
-    if is_success:
+    _record_test(actor, attempt, config.url)
+    if not attempt.error and not forged:
         if handshake is not None and handshake.rate_limit and current.rate_limit is None:
             update_endpoint(actor, current, {"rate_limit": handshake.rate_limit})
         confirm_url(actor, current, config.url, attempt=attempt.public_id)
     return attempt
+
+
+def _record_test(actor: Actor, attempt: Attempt, url: str) -> None:
+    """Store a test's attempt. Its result counts only if the endpoint still has this URL."""
+    alias = conf.current().DATABASE
+    with transaction.atomic(using=alias):
+        attempt.save(using=alias, force_insert=True)
+        if attempt.trigger != Attempt.Trigger.FORGED:
+            state = EndpointState.objects.filter(pk=attempt.endpoint_id, endpoint__url=url)
+            if attempt.error:
+                state.update(test_failed_at=attempt.created_at)
+            else:
+                state.update(tested_at=attempt.created_at, test_failed_at=None)
+        details = {
+            "attempt": attempt.public_id,
+            "trigger": attempt.trigger,
+            "status": attempt.status,
+            "error": attempt.error,
+        }
+        audit.record(actor, "webhook.tested", attempt.endpoint, details=details)
 
 
 def _get_example(event_type: EventType, *, is_realistic: bool) -> Any:

@@ -43,6 +43,11 @@ class HealthFacts(serializers.Serializer):
     disabled_reason = serializers.CharField(source="endpoint.state.disabled_reason", allow_null=True)
     disabled_at = Timestamp(source="endpoint.state.disabled_at", allow_null=True)
     paused = serializers.BooleanField(source="endpoint.state.paused")
+    is_working = serializers.BooleanField(
+        source="endpoint.state.is_working",
+        help_text="Whether an event has been delivered since the last failure. Until an event fails, a "
+        "successful test counts too. A webhook that works can still be disabled or paused.",
+    )
     breaker = Breaker(source="endpoint.state")
     consecutive_failures = serializers.IntegerField(
         source="endpoint.state.consecutive_failures", help_text="Failures since the last success."

@@ -26,7 +26,7 @@ from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED, WORKED
 from ...pipeline.record.outages import count_customers, load_period
 from ..health import EndpointStatus, format_possessive, get_endpoint_status
-from ..holds import DISABLED
+from ..holds import ACTIVE, DISABLED, build_suspended_filter
 from ..overview import DAY, REPORTABLE_DISABLED, build_failing_filter, is_auto_disabled
 from ..problems import describe_resolved, find_problems
 from ..rejections import find_rejection_fix, find_rejections
@@ -91,8 +91,9 @@ def _get_monitored_endpoints(alias: str) -> QuerySet[Endpoint]:
 
 
 def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
+    """Include the endpoints that have only passed a test, so that their alert can still report a recovery."""
     return _get_monitored_endpoints(alias).filter(
-        build_failing_filter(alias),
+        ACTIVE & ~build_suspended_filter(alias),
         ~Q(state__failing_from__gt=now - ALERT_DELAY),  # This leaves out an outage of the sender's network.
         state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES,
         state__first_failure_at__lte=now - ALERT_DELAY,
@@ -275,10 +276,9 @@ def _is_caused_by_outage(alias: str, kind: str, failure_times: Iterable[datetime
 
 
 def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
-    successes = endpoint.state.last_success_at, endpoint.state.tested_at
-    return get_endpoint_status(endpoint) is EndpointStatus.WORKING and any(
-        at and at > failed_at for at in successes
-    )
+    delivered_at = endpoint.state.last_success_at
+    is_working = get_endpoint_status(endpoint) is EndpointStatus.WORKING
+    return is_working and delivered_at is not None and delivered_at > failed_at
 
 
 def _describe_endpoint(endpoint: Endpoint) -> AffectedObject:

@@ -85,12 +85,12 @@ class Ledger:
     @cached_property
     def latest_failures(self) -> dict[int, LatestFailure]:
         """The latest failed attempt of each endpoint that has not succeeded since, by endpoint ID."""
-        return get_latest_failures(self.alias, [row for row in self._endpoints if _has_last_failure(row)])
+        return get_latest_failures(self.alias, [row for row in self._endpoints if row.state.has_failed_last])
 
     @cached_property
     def signature_advisor(self) -> SignatureAdvisor:
         """The advisor for the endpoints that have a latest failure."""
-        return SignatureAdvisor(self.alias, [row for row in self._endpoints if _has_last_failure(row)])
+        return SignatureAdvisor(self.alias, [row for row in self._endpoints if row.state.has_failed_last])
 
     @cached_property
     def recoverable_failures(self) -> Counter[int]:
@@ -330,7 +330,7 @@ class Account:
         return self._explain_last_failure(possessive)
 
     def _explain_last_failure(self, possessive: str) -> Cause | None:
-        if not _has_last_failure(self.endpoint):
+        if not self.endpoint.state.has_failed_last:
             return None
         url = self.endpoint.url
         host = urlsplit(url).hostname or ""
@@ -375,11 +375,6 @@ def load_accounts(
 def load_account(alias: str, endpoint: Endpoint, now: datetime, *, partner_id: str | None = None) -> Account:
     """Return the account of one endpoint."""
     return load_accounts(alias, [endpoint], now, partner_id=partner_id)[0]
-
-
-def _has_last_failure(endpoint: Endpoint) -> bool:
-    state = endpoint.state
-    return state.is_failing or (state.last_failure_at is not None and not state.has_worked)
 
 
 def _get_earliest(*timestamps: datetime | None) -> datetime | None:

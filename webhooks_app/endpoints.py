@@ -28,6 +28,7 @@ from .actions.endpoints import fields, keys, lifecycle, pins
 from .actions.endpoints.pins import PinResult
 from .actions.endpoints.pull import rotate_token as rotate_pull_token
 from .actions.endpoints.register import RegistrationResult, register_endpoint
+from .actions.endpoints.secrets import expire_old_secrets as expire_replaced_keys
 from .actions.endpoints.secrets import rotate_secret
 from .actions.endpoints.trimming import trim_value
 from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
@@ -65,6 +66,7 @@ __all__ = [
     "create_pull",
     "delete",
     "dismiss_missed",
+    "expire_old_secrets",
     "extend",
     "get",
     "list",
@@ -440,6 +442,11 @@ def rotate(
     )
     _log_warnings(row, rotated.warnings)
     return EndpointWithSecret(get(row, actor=actor), rotated.secret)
+
+
+def expire_old_secrets(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> int:
+    """End the overlap of earlier rotations now, and return the number of keys that no longer sign."""
+    return expire_replaced_keys(actor, get(endpoint, actor=actor))
 
 
 def public_keys(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> tuple[str, ...]:

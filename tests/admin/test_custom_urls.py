@@ -92,6 +92,16 @@ def test_admin_links_stay_on_a_custom_site(
     assert admin_url("app_list", "webhooks_app") == f"https://shop.example/{prefix}/webhooks_app/"
 
 
+@pytest.mark.parametrize("model", [Endpoint, Tenant])
+def test_site_with_a_projects_own_model_admin_has_a_plain_index(
+    boss: Client, settings: Any, model: Any
+) -> None:
+    custom = admin.AdminSite(name="backoffice")
+    custom.register(model)
+    settings.ROOT_URLCONF = (path("office/", custom.urls), path("admin/", admin.site.urls))
+    assert f'href="/office/webhooks_app/{model._meta.model_name}/"' in boss.get("/office/webhooks_app/").text
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("namespace", ["api", "account"])
 def test_portal_links_stay_in_the_projects_namespace(

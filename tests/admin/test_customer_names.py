@@ -177,7 +177,8 @@ BIRCH = UNKNOWN.format("Birch") + ' The ID of Birch Ltd is "2".'
     ("tenant_id", "warnings"),
     [
         ("Birch", [BIRCH]),
-        ("ACME", [UNKNOWN.format("ACME")]),
+        ("ACME", ['Other endpoints belong to "acme". Tenant IDs are case-sensitive.']),
+        ("acne", [UNKNOWN.format("acne")]),
         ("acme", []),
         ("only-events", []),
         ("3", []),

@@ -12,7 +12,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from tests.support.pages import rows
-from tests.support.pages.admin import list_url, listed, page_url
+from tests.support.pages.admin import confirm_action, list_url, listed, page_url
 from tests.support.providers.signing import handled
 from webhooks_app.admin import base
 from webhooks_app.inbound import webhook_handler
@@ -165,7 +165,10 @@ def test_button_on_an_events_page_asks_too(boss):
 
 def test_body_is_erased_permanently(boss: Client) -> None:
     done, waiting = rows.inbound(**DONE, headers={"x": "1"}), rows.inbound()
-    assert "Action completed for 2 items." in act(boss, "erase_selected", done, waiting)
+    page = boss.post(
+        list_url("inboundevent"), {"action": "erase_selected", "_selected_action": [done.pk, waiting.pk]}
+    )
+    assert "Action completed for 2 items." in confirm_action(boss, page).text
     for event, state in ((done, State.PROCESSED), (waiting, State.FAILED)):
         event.refresh_from_db()
         assert (event.body, event.headers, event.state) == (None, {}, state)

@@ -11,7 +11,7 @@ from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, list_url, listed, settings_url, verb_url
 from tests.support.pages.portal_fixtures import visitor
 from webhooks_app import event_types
-from webhooks_app.models import Endpoint, Tenant
+from webhooks_app.models import ApiKey, Endpoint, Tenant
 from webhooks_app.portal.forms import SinceForm
 
 from .customers import customer
@@ -59,23 +59,34 @@ def test_time_errors_name_the_cause(boss: Client, customer: Client, since: str, 
         assert cause in form.errors["since"][0]
 
 
-@pytest.mark.parametrize(("date", "time"), [(pasted("2026-10-01T12:00:00Z"), ""), ("01.10.2026", "14:00")])
+def add_key(boss: Client, date: str, time: str) -> list[datetime | None]:
+    data = {"name": "Sync", "scope": "platform", "environment": "live", "permissions": ["webhooks:read"]}
+    boss.post(f"{list_url('apikey')}add/", {**data, "expires_at_0": date, "expires_at_1": time})
+    return list(ApiKey.objects.values_list("expires_at", flat=True))
+
+
+FUTURE_NOON = NOON.replace(year=2036)
+
+
+@pytest.mark.parametrize(("date", "time"), [(pasted("2036-10-01T12:00:00Z"), ""), ("01.10.2036", "14:00")])
 def test_split_time_inputs(boss: Client, settings: Any, date: str, time: str) -> None:
     settings.LANGUAGE_CODE = "de"
-    boss.post(
-        f"{list_url('tenant')}add/", {"id": pasted("acme"), "suspended_at_0": date, "suspended_at_1": time}
-    )
-    assert Tenant.objects.get(id="acme").suspended_at == NOON
+    assert add_key(boss, date, time) == [FUTURE_NOON]
 
 
-@pytest.mark.parametrize(("language", "expected"), [("en-gb", [NOON]), ("tr", [NOON]), ("en-us", [])])
+@pytest.mark.parametrize(
+    ("language", "expected"), [("en-gb", [FUTURE_NOON]), ("tr", [FUTURE_NOON]), ("en-us", [])]
+)
 def test_day_and_month_are_never_swapped(
     boss: Client, settings: Any, language: str, expected: list[datetime]
 ) -> None:
     settings.LANGUAGE_CODE = language
-    data = {"id": "acme", "suspended_at_0": "01/10/2026", "suspended_at_1": "14:00"}
-    boss.post(f"{list_url('tenant')}add/", data)
-    assert list(Tenant.objects.values_list("suspended_at", flat=True)) == expected
+    assert add_key(boss, "01/10/2036", "14:00") == expected
+
+
+def test_new_tenants_are_trimmed(boss: Client) -> None:
+    boss.post(f"{list_url('tenant')}add/", {"id": pasted("acme")})
+    assert Tenant.objects.get().pk == "acme"
 
 
 def test_new_endpoints_are_trimmed(boss: Client, customer: Client) -> None:

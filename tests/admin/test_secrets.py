@@ -17,7 +17,7 @@ from django.test import Client
 from django.views.debug import ExceptionReporter
 
 from tests.support.pages import rows
-from tests.support.pages.admin import fields_of, list_url, page_url, settings_url, verb_url
+from tests.support.pages.admin import confirm_action, fields_of, list_url, page_url, settings_url, verb_url
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.admin import endpoints
 from webhooks_app.destinations.encryption import decrypt_secret
@@ -183,7 +183,7 @@ def test_secret_headers_are_not_kept_when_the_host_changes(boss: Client) -> None
 def test_a_key_is_revoked_by_the_action(boss: Client) -> None:
     created = create_api_key(rows.OPERATOR, scope="platform")
     sent = {"action": "revoke_selected", "_selected_action": [created.api_key.pk]}
-    boss.post(list_url("apikey"), sent)
+    confirm_action(boss, boss.post(list_url("apikey"), sent))
     assert authenticate(created.key) is None
     assert AuditEntry.objects.filter(action="api_key.revoked").count() == 1
 

@@ -8,7 +8,7 @@ from django.test import Client
 from django.utils import timezone
 
 from tests.support.pages import rows
-from tests.support.pages.admin import list_url, listed, page_url
+from tests.support.pages.admin import fields_of, list_url, listed, page_url
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor, operator
 from webhooks_app.actions.access.api_keys import create_api_key, revoke_api_key
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
@@ -19,17 +19,20 @@ ADD_TENANT = "/admin/webhooks_app/tenant/add/"
 ADD_PARTNER = "/admin/webhooks_app/partner/add/"
 
 
+def edit_tenant(client: Client, changes: dict[str, str], **options: Any) -> Any:
+    url = page_url("tenant", "acme")
+    return client.post(url, fields_of(client.get(url).text, **changes), **options)
+
+
 @pytest.mark.django_db
 def test_add_and_change(boss: Client) -> None:
     assert boss.post(ADD_PARTNER, {"id": "umbrella"}).status_code == 302
     sent = {"id": "acme", "partner": "umbrella", "retention_days": "7"}
     assert boss.post(ADD_TENANT, sent).status_code == 302
-    suspended = {"suspended_at_0": "2026-10-01", "suspended_at_1": "12:00:00"}
-    sent = {"id": "other", "partner": "", "retention_days": "9", **suspended}
-    assert boss.post(page_url("tenant", "acme"), sent).status_code == 302
+    sent = {"id": "other", "partner": "", "retention_days": "9"}
+    assert edit_tenant(boss, sent).status_code == 302
     [row] = Tenant.objects.all()
     assert (row.id, row.partner_id, row.retention_days) == ("acme", None, 9)
-    assert row.suspended_at is not None
 
 
 @pytest.mark.django_db
@@ -46,7 +49,7 @@ def test_add_and_change(boss: Client) -> None:
 )
 def test_only_a_valid_rate_is_saved(boss: Client, rate: str, burst: str, stored: tuple) -> None:
     Tenant.objects.create(id="acme", rate_per_second=7)
-    response = boss.post(page_url("tenant", "acme"), {"rate_per_second": rate, "rate_burst": burst})
+    response = edit_tenant(boss, {"rate_per_second": rate, "rate_burst": burst})
     assert response.status_code == (200 if stored == (7, None) else 302)
     assert Tenant.objects.values_list("rate_per_second", "rate_burst").get() == stored
 
@@ -68,7 +71,7 @@ def test_assigning_a_partner_requires_event_permission(staff: Any) -> None:
     Tenant.objects.create(id="acme")
     staff_client = staff("change_tenant", "add_tenant")
     sent = {"partner": "umbrella", "retention_days": "7"}
-    assert staff_client.post(page_url("tenant", "acme"), sent).status_code == 302
+    assert edit_tenant(staff_client, sent).status_code == 302
     assert staff_client.post(ADD_TENANT, {"id": "new", **sent}).status_code == 302
     assert set(Tenant.objects.values_list("partner_id", "retention_days")) == {(None, 7)}
 
@@ -77,7 +80,7 @@ def test_assigning_a_partner_requires_event_permission(staff: Any) -> None:
 def test_changes_are_audited(boss: Client) -> None:
     boss.post(ADD_PARTNER, {"id": "umbrella"})
     boss.post(ADD_TENANT, {"id": "acme", "partner": "umbrella", "retention_days": "7"})
-    boss.post(page_url("tenant", "acme"), {"partner": "", "retention_days": "1"})
+    edit_tenant(boss, {"partner": "", "retention_days": "1"})
     boss.post("/admin/webhooks_app/tenant/acme/delete/", {"post": "yes"})
     entries = AuditEntry.objects.order_by("id").values_list("action", "target_type", "target_id", "details")
     no_rate = {"rate_per_second": None, "rate_burst": None}
@@ -94,15 +97,8 @@ DELETE = {"action": "delete_selected", "_selected_action": "acme", "post": "yes"
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize(
-    ("url", "sent"),
-    [
-        (page_url, {"partner": "other"}),
-        (page_url, {"partner": ""}),
-    ],
-    ids=["another", "none"],
-)
-def test_changing_partner_disables_the_former_partners_endpoints(boss: Client, url: Any, sent: Any) -> None:
+@pytest.mark.parametrize("sent", [{"partner": "other"}, {"partner": ""}], ids=["another", "none"])
+def test_changing_partner_disables_the_former_partners_endpoints(boss: Client, sent: Any) -> None:
     for name in ("umbrella", "other"):
         Partner.objects.create(id=name)
     Tenant.objects.create(id="acme", partner_id="umbrella")
@@ -114,11 +110,11 @@ def test_changing_partner_disables_the_former_partners_endpoints(boss: Client, u
         for name in "ab"
     ]
     own = rows.endpoint()
-    boss.post(page_url("tenant", "acme"), {"partner": "umbrella", "retention_days": "7"})
+    edit_tenant(boss, {"partner": "umbrella", "retention_days": "7"})
     assert EndpointState.objects.filter(enabled=True).count() == 3
     [message] = [
         str(each)
-        for each in boss.post(url("tenant", "acme"), sent, follow=True).context["messages"]
+        for each in edit_tenant(boss, sent, follow=True).context["messages"]
         if "former partner" in str(each)
     ]
     assert ": 2." in message

@@ -45,7 +45,7 @@ def test_pause_resume_and_delete(boss: Client) -> None:
         ("resume_selected", [True]),
         ("delete_subscriptions", []),
     ):
-        sent = {"action": action, "_selected_action": [row.pk]}
+        sent = {"action": action, "_selected_action": [row.pk], "selected": row.pk}
         assert (
             "Action completed for 1 item."
             in boss.post(list_url("topicsubscription"), sent, follow=True).content.decode()

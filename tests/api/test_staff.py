@@ -55,6 +55,7 @@ NEEDS = {
     "getAwsTrustPolicy": {"view_endpoint"},
     "getStats": {"view_endpoint"},
     "rotateWebhookSecret": {"change_endpoint", "view_event"},
+    "expireOldWebhookSecrets": {"change_endpoint"},
     "rotatePullToken": {"change_endpoint", "view_event"},
     "pullEvents": {"change_endpoint", "view_event"},
     "acknowledgeEvents": {"change_endpoint", "view_event"},

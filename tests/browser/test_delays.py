@@ -59,6 +59,9 @@ def test_admin(scene, inspector, operator):
     page.locator("select[name=action]").select_option("cancel_selected")
     with page.expect_navigation():
         page.locator("button[name=index]").click()
+    inspector.check("cancel-delayed-events-admin")
+    with page.expect_navigation():
+        page.get_by_role("button", name="Cancel 1").click()
     inline.run()
     page.goto(f"/admin/webhooks_app/delivery/{Delivery.objects.get().pk}/change/")
     operator.reads("The event was canceled.")

@@ -55,6 +55,7 @@ UNMEASURED = {
         "admin refusedrecord_delete",
     ),
     "It reads or changes the rows of one event, endpoint, attempt or job, which it finds by their ID.": (
+        "admin endpoint_verb expire-secrets",
         "admin endpoint_verb ignore",
         "admin endpoint_verb rotate-token",
         "admin endpoint_verb show",
@@ -63,8 +64,14 @@ UNMEASURED = {
         "api POST event-cancel",
         "api POST job-cancel",
         "api POST receipts",
+        "api POST webhook-expire-old-secrets",
         "api POST webhook-rotate-token",
         "portal consumer",
+        "portal expire_secret",
+    ),
+    "It counts the endpoints of one owner, and changes that owner's row.": (
+        "admin *_resume",
+        "admin *_suspend",
     ),
     "It sends one request, and stores its attempt.": (
         "admin endpoint_verb test",

@@ -8,6 +8,7 @@ from django.contrib.admin.widgets import AdminSplitDateTime
 from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse
+from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 
 from ..actions.access.actor import PERMISSIONS, Actor, find_missing_permissions, get_django_permissions
@@ -15,10 +16,12 @@ from ..actions.access.api_keys import LINK_PREFIX, create_api_key, revoke_api_ke
 from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
+from ..pages import texts
 from ..pages.forms import SplitTimestampField, add_action_errors
 from ..pages.submissions import AlreadySubmitted
-from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
+from .base import ReadOnlyAdmin, WebhooksAdmin, staff_actor
 from .columns import get_stored_text, time_column
+from .confirmations import IrreversibleAction, confirm_and_run
 from .customer_names import find_customers, warn_about_unknown_tenant
 from .forms import ActionForm
 from .pages import ALREADY_SUBMITTED, render_model_form, render_secret_page, submit_once
@@ -37,6 +40,22 @@ PERMISSION_DESCRIPTIONS = {
 def describe_permission(name: str) -> str:
     """Return what a permission allows, followed by its name."""
     return f"{PERMISSION_DESCRIPTIONS.get(name, 'View the event types that require it')} ({name})"
+
+
+def _describe_key(key: ApiKey) -> str:
+    owner = f"{key.scope} {key.scope_id}" if key.scope_id else key.scope
+    use = f"last used {texts.format_timestamp(key.last_used_at)}" if key.last_used_at else "never used"
+    return f"{key.name} ({key.public_id}): {owner}, {key.environment}, {use}".lstrip()
+
+
+_REVOKE = IrreversibleAction(
+    title="Revoke",
+    text="These keys or links stop working immediately, and so do the portal links that the keys created.",
+    button="Revoke",
+    describe=_describe_key,
+    run=lambda actor, key: revoke_api_key(actor, key.public_id),
+    limit=MAX_REVOKED_KEYS,
+)
 
 
 class CreateForm(ActionForm):
@@ -96,7 +115,7 @@ class KindFilter(admin.SimpleListFilter):
 class ApiKeyAdmin(ReadOnlyAdmin):
     """Lists, creates and revokes keys for the REST API."""
 
-    list_display = ("id_display", "name", "owner", "environment", "last_used", "revoked")
+    list_display = ("id_display", "name", "owner", "environment", "last_used", "expiry", "revoked")
     list_filter = (KindFilter,)
     search_help_text = "Search by key, link, tenant or partner ID, or by the key's or customer's name."
     actions = ("revoke_selected",)
@@ -107,7 +126,7 @@ class ApiKeyAdmin(ReadOnlyAdmin):
         "environment",
         "permissions_display",
         "created",
-        "expires",
+        "expiry",
         "last_used",
         "revoked",
     )
@@ -172,6 +191,13 @@ class ApiKeyAdmin(ReadOnlyAdmin):
             return format_html("Customer {}", self.customer(key))
         return f"Partner {key.scope_id}" if key.scope == ApiKey.Scope.PARTNER else "All tenants (platform)"
 
+    @admin.display(description="expires")
+    def expiry(self, key: ApiKey) -> str:
+        """Return when the key expires, and point out if it has."""
+        time = texts.format_timestamp(key.expires_at, seconds=True)
+        has_expired = key.expires_at is not None and key.expires_at <= timezone.now()
+        return format_html("<b>Expired</b> {}", time) if has_expired else time
+
     @admin.display(description="permissions")
     def permissions_display(self, key: ApiKey) -> str:
         """Return what the key allows, with one permission on each line."""
@@ -180,7 +206,6 @@ class ApiKeyAdmin(ReadOnlyAdmin):
         )
 
     @admin.action(description="Revoke", permissions=["revoke"])
-    def revoke_selected(self, request: HttpRequest, queryset: QuerySet[ApiKey]) -> None:
+    def revoke_selected(self, request: HttpRequest, queryset: QuerySet[ApiKey]) -> HttpResponse | None:
         """Revoke the selected keys permanently."""
-        rows = get_selected_rows(request, queryset, MAX_REVOKED_KEYS)
-        run_for_each(request, rows, lambda actor, key: revoke_api_key(actor, key.public_id))
+        return confirm_and_run(self, request, queryset, _REVOKE)

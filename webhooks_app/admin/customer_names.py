@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.contrib import messages
 from django.http import HttpRequest
 
-from ..actions.endpoints.advice import describe_unknown_tenant
+from ..actions.endpoints.advice import describe_unknown_tenant, get_tenant_case_warnings
 from ..core.text.readable import make_readable
 from ..db.tenancy import find_tenants_by_name, load_tenant_names
 from ..models import Endpoint, Event
@@ -45,12 +45,16 @@ def find_customers(name: str) -> list[str]:
 def warn_about_unknown_tenant(request: HttpRequest, tenant_id: str, *, only_names: bool = False) -> None:
     """Warn if an entered ID has no endpoint, event or name.
 
-    With `only_names`, warn only if it matches a customer's name, because a new customer's ID is unknown too.
+    With `only_names`, warn only if it matches a customer's name, or an ID in another case, because a new
+    customer's ID is unknown too.
     """
     is_used = any(model.objects.filter(tenant_id=tenant_id).exists() for model in (Endpoint, Event))
     if is_used or load_tenant_names({tenant_id}):
         return
     names = load_tenant_names(find_tenants_by_name(tenant_id, MAX_SUGGESTED_CUSTOMERS))
-    if names or not only_names:
-        hints = [f'The ID of {name} is "{other_id}".' for other_id, name in names.items()]
-        messages.warning(request, make_readable(" ".join([describe_unknown_tenant(tenant_id), *hints])))
+    hints = [f'The ID of {name} is "{other_id}".' for other_id, name in names.items()]
+    warnings = [describe_unknown_tenant(tenant_id), *hints] if hints or not only_names else []
+    if not hints:
+        warnings = list(get_tenant_case_warnings(tenant_id)) or warnings
+    if warnings:
+        messages.warning(request, make_readable(" ".join(warnings)))

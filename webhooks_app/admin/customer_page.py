@@ -34,6 +34,8 @@ from .audit import attach_staff_names, describe_action, describe_actor
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .pages import render
 from .setup import find_worker_problem
+from .suspensions import find_suspension_link
+from .tenants import TenantAdmin
 from .time_range import RangeForm
 
 # The keys are values of `since`.
@@ -88,6 +90,7 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
         "tenant_id": tenant_id,
         "tenant": tenant,
         "may_add_tenant": tenant is None and _may_add_tenant(model_admin, request),
+        "suspension": _find_suspension_link(model_admin, request, tenant or Tenant(pk=tenant_id)),
         "now": now,
         "rows": rows,
         "endpoint_count": endpoint_count,
@@ -128,6 +131,16 @@ def _may_add_tenant(model_admin: WebhooksAdmin, request: HttpRequest) -> bool:
         return False
     tenant_admin = model_admin.admin_site.get_model_admin(Tenant)
     return tenant_admin.has_view_permission(request) and tenant_admin.has_add_permission(request)
+
+
+def _find_suspension_link(
+    model_admin: WebhooksAdmin, request: HttpRequest, tenant: Tenant
+) -> dict[str, str] | None:
+    site = model_admin.admin_site
+    tenant_admin = site.get_model_admin(Tenant) if site.is_registered(Tenant) else None
+    return (
+        find_suspension_link(tenant_admin, request, tenant) if isinstance(tenant_admin, TenantAdmin) else None
+    )
 
 
 def _choose_endpoints(endpoints: QuerySet[Endpoint], count: int, now: datetime) -> list[Endpoint]:

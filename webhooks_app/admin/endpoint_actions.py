@@ -18,14 +18,14 @@ from ..actions.deliveries.cancel import cancel_pending
 from ..actions.deliveries.missed import MissedPage, list_missed_events
 from ..actions.endpoints.lifecycle import disable, dismiss_missed, enable, ignore, pause, resume
 from ..actions.endpoints.pull import rotate_token
-from ..actions.endpoints.secrets import rotate_secret
+from ..actions.endpoints.secrets import expire_old_secrets, rotate_secret, select_old_keys
 from ..actions.jobs.recover import count_recoverable
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..ops.undelivered.account import load_account
 from ..pages import texts
 from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
-from ..pages.forms import TimestampField, TrimMixin, add_action_errors
+from ..pages.forms import ExpireSecretsForm, TimestampField, TrimMixin, add_action_errors
 from ..pages.recovery import build_missed_rows, count_imminent_retries, list_recovery_presets, start_recovery
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .customer_names import CustomerNames
@@ -123,6 +123,29 @@ def _dismiss(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     return "The missed events are dismissed. You can still recover them."
 
 
+def _expire_secrets(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
+    count = expire_old_secrets(actor, endpoint, **values)
+    return "The old secret has expired." if count else "The old secret had already expired."
+
+
+def _describe_old_keys(endpoint: Endpoint) -> str:
+    descriptions = [
+        f"Version {key.version} would otherwise expire on {texts.format_timestamp(key.expires_at)}."
+        for key in select_old_keys(endpoint, timezone.now())
+    ]
+    return " ".join(descriptions) or "This endpoint has no old secret."
+
+
+def get_action_initial(request: HttpRequest, endpoint: Endpoint, verb: str) -> dict[str, Any]:
+    """Return the initial data of an action's form."""
+    if verb == "expire-secrets":
+        newest = select_old_keys(endpoint, timezone.now()).first()
+        return {"through_version": newest.version if newest else 0}
+    # Only the recovery form can be prefilled from the query string. Otherwise, a link could preselect a
+    # destructive option, such as revoking the current secret immediately.
+    return request.GET.dict() if verb == "recover" else {}
+
+
 ACTIONS = {
     "enable": Action(
         title="Enable",
@@ -194,6 +217,18 @@ ACTIONS = {
         shows_secret_hints=True,
         duplicate_advice="The new secret is shown only once. If you have not copied it, rotate it again.",
         run=lambda actor, endpoint, values: rotate_secret(actor, endpoint, **values).keys,
+    ),
+    "expire-secrets": Action(
+        title="Expire the old secret",
+        text=(
+            "Requests will be signed only with the current secret, so a receiver that still uses an old one "
+            "will reject them. You cannot undo this."
+        ),
+        button="Expire now",
+        form=ExpireSecretsForm,
+        note=_describe_old_keys,
+        shows_secret_hints=True,
+        run=_expire_secrets,
     ),
     "rotate-token": Action(
         title="Rotate token",

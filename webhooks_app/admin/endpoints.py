@@ -29,6 +29,7 @@ from ..models import Endpoint
 from ..models.endpoint import FAILING, WORKED
 from ..ops.holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
 from ..ops.overview import build_other_filters, needs_attention
+from ..ops.undelivered.account import Account, load_accounts
 from ..pages import texts
 from ..pages.endpoint_form.merging import check_revision
 from ..pages.submissions import AlreadySubmitted
@@ -45,7 +46,7 @@ from .base import (
 )
 from .customer_page import render_customer_page
 from .customers import redirect_search, render_customer_list
-from .endpoint_actions import ACTIONS, render_missed_page
+from .endpoint_actions import ACTIONS, get_action_initial, render_missed_page
 from .endpoint_columns import (
     DELIVERY_FIELDS,
     HEALTH_FIELDS,
@@ -156,6 +157,13 @@ def make_bulk_action(description: str, action: Callable[[Actor, Endpoint], objec
         run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), action)
 
     return run
+
+
+def _describe_deletion(account: Account) -> str:
+    name = f"{texts.get_display_name(account.endpoint)} ({account.endpoint})"
+    counts = {"pending": account.pending, "missed": account.missed}
+    losses = " and ".join(f"{format_number(count)} {kind}" for kind, count in counts.items() if count)
+    return f"{name}. Events that can then no longer be sent: {losses}." if losses else name
 
 
 class EndpointAdmin(EndpointColumns, WebhooksAdmin):
@@ -326,10 +334,11 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     def get_deleted_objects(
         self, objs: Any, request: HttpRequest
     ) -> tuple[list[str], dict[str, int], set[str], list[str]]:
-        """List only the endpoints for confirmation, because their deliveries and attempts are kept."""
+        """List the endpoints with the events that they will not get. Deliveries and attempts are kept."""
         rows = list(objs)
         attach_owner_names(rows)
-        names = [f"{texts.get_display_name(each)} ({each})" for each in rows]
+        alias = self.alias(request)
+        names = [_describe_deletion(each) for each in load_accounts(alias, rows, transactions.db_now(alias))]
         return names, {str(self.opts.verbose_name_plural): len(names)}, set(), []
 
     def delete_model(self, request: HttpRequest, obj: Endpoint) -> None:
@@ -394,9 +403,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             raise Http404("There is no such page.")
         if not self.has_change_permission(request, endpoint):
             raise PermissionDenied
-        # Only the recovery form can be prefilled from the query string. Otherwise, a link could preselect a
-        # destructive option, such as revoking the current secret immediately.
-        initial = request.GET.dict() if verb == "recover" else {}
+        initial = get_action_initial(request, endpoint, verb)
         return handle_action_page(self, request, ACTIONS[verb], obj=endpoint, initial=initial)
 
     def missed_view(self, request: HttpRequest, object_id: int) -> HttpResponse:
@@ -416,3 +423,8 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Send a test event to each selected endpoint and wait for the responses."""
         rows = get_selected_rows(request, queryset, MAX_TESTED_ENDPOINTS)
         run_for_each(request, rows, send_test)
+
+
+def has_endpoint_pages(site: admin.AdminSite) -> bool:
+    """Return whether a site has the pages that the overview links to. A project's own ModelAdmin may not."""
+    return site.is_registered(Endpoint) and isinstance(site.get_model_admin(Endpoint), EndpointAdmin)

@@ -35,12 +35,11 @@ from . import display, event_search
 from .base import (
     ConditionFilter,
     ReadOnlyAdmin,
-    get_selected_rows,
     restore_texts,
-    run_for_each,
     staff_actor,
 )
 from .columns import text_column, time_column
+from .confirmations import IrreversibleAction, confirm_and_run
 from .matching_events import build_matching_events
 from .outcomes import build_outcome_table, may_view_outcomes, summarize_events
 from .pages import Action, handle_action_page, render
@@ -77,6 +76,21 @@ def _format_heading(event: Event) -> str:
     parts = (event.type, get_event_title(event) or event.public_id, customer)
     heading = make_readable(" · ".join(filter(None, parts)))
     return f"{heading} (test)" if event.environment == "test" else heading
+
+
+def _describe_delay(event: Event) -> str:
+    delay = f"delayed until {texts.format_timestamp(event.deliver_at)}" if event.deliver_at else "not delayed"
+    return f"{event.type} {event.public_id}: {delay}"
+
+
+_CANCEL = IrreversibleAction(
+    title="Cancel delayed events",
+    text="Those of these events that are still delayed will never be sent, and cannot be replayed.",
+    button="Cancel",
+    describe=_describe_delay,
+    run=cancel_delayed_event,
+    limit=MAX_CANCELED_EVENTS,
+)
 
 
 class EventAdmin(ReadOnlyAdmin):
@@ -231,9 +245,9 @@ class EventAdmin(ReadOnlyAdmin):
         return request.user.has_perm(f"{self.opts.app_label}.add_event")
 
     @admin.action(description="Cancel delayed events", permissions=["cancel"])
-    def cancel_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+    def cancel_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
         """Cancel the selected delayed events."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_CANCELED_EVENTS), cancel_delayed_event)
+        return confirm_and_run(self, request, queryset, _CANCEL)
 
     @admin.display(description="sequence owner")
     def owner(self, event: Event | OutboxEntry) -> str:

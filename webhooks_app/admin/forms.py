@@ -1,12 +1,15 @@
 """Forms and fields whose values are validated and saved by a function in `webhooks_app.actions`."""
 
-from typing import Any
+from copy import deepcopy
+from typing import Any, cast
 
 from django import forms
+from django.db.models import Model
+from django.http import QueryDict
 
 from .. import conf
 from ..db.tenancy import find_tenants, load_tenant_names
-from ..pages.endpoint_form.base import Values
+from ..pages.endpoint_form.base import Fields, Section, SectionedForm, Values
 from ..pages.endpoint_form.merging import MergingForm
 from ..pages.forms import TrimMixin
 
@@ -44,3 +47,27 @@ class AdminMergingForm[M](MergingForm[M]):
             self.add_error(None, OUTDATED_FORM_MESSAGE)
             return {}
         return super().find_changes()
+
+
+class _ModelSection(Section[Model]):
+    """The editable fields of a ModelAdmin."""
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        fields = deepcopy(cast("_ModelSectionForm", self.form).model_fields)
+        for field in fields.values():
+            field.widget.attrs.pop("class", None)  # The form gives all of its inputs the same style.
+        return fields
+
+
+class _ModelSectionForm(SectionedForm[Model]):
+    basic_section_classes = (_ModelSection,)
+
+    def __init__(self, data: QueryDict | None, *, model_fields: Fields, **kwargs: Any) -> None:
+        self.model_fields = model_fields
+        super().__init__(data, **kwargs)
+        self.auto_id = "id_%s"  # The admin's lookup of a related row needs these IDs.
+
+
+class MergingModelForm(AdminMergingForm[Model], _ModelSectionForm):
+    """Finds which of the `model_fields` the user has changed. The caller validates and saves the row."""

@@ -17,8 +17,9 @@ from ..inbound.handlers import get_handled_providers
 from ..models import InboundEvent
 from ..pages import texts
 from . import display
-from .base import MAX_SCANNED_ROWS, ReadOnlyAdmin, RecentFilter, get_selected_rows, run_for_each
+from .base import MAX_SCANNED_ROWS, ReadOnlyAdmin, RecentFilter
 from .columns import text_column, time_column
+from .confirmations import IrreversibleAction, confirm_and_run
 from .customer_names import find_customers
 from .event_search import filter_by_scope
 from .inbound_retries import MAX_SELECTED, retry_selection
@@ -81,6 +82,22 @@ def _looks_like_type(term: str) -> bool:
 
 def _match_type(name: str) -> Q:
     return Q(type__startswith=name[:-1]) if name.endswith("*") else Q(type=name)
+
+
+def _describe_for_erasure(event: InboundEvent) -> str:
+    is_processed = event.state == InboundEvent.State.PROCESSED
+    result = "processed" if is_processed else "not processed, and will never be"
+    return f"{event.provider} {event.type} {event.event_id}: {result}"
+
+
+_ERASE = IrreversibleAction(
+    title="Erase the body",
+    text="This erases the body and headers of these events, so no handler can run for them again.",
+    button="Erase",
+    describe=_describe_for_erasure,
+    run=erase_body,
+    limit=MAX_SELECTED,
+)
 
 
 class InboundEventAdmin(ReadOnlyAdmin):
@@ -185,6 +202,6 @@ class InboundEventAdmin(ReadOnlyAdmin):
         return retry_selection(self, request, queryset, repeat=True)
 
     @admin.action(description="Erase the body", permissions=["manage"])
-    def erase_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+    def erase_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
         """Erase the payloads of the selected events."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), erase_body)
+        return confirm_and_run(self, request, queryset, _ERASE)

@@ -1,6 +1,5 @@
 """Retry inbound events. Whatever can repeat a handler's work needs a confirmation that counts the events."""
 
-import re
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -15,12 +14,11 @@ from ..models import InboundEvent
 from ..pages.submissions import AlreadySubmitted
 from . import display, pages
 from .base import WebhooksAdmin, get_selected_rows, staff_actor
+from .confirmations import SELECTED_FIELD, read_keys
 
 State = InboundEvent.State
 
 MAX_SELECTED: Final = 1_000
-# The confirmation page lists its events in one field each, because Django limits the number of fields.
-_SELECTED_FIELD: Final = "selected"
 _COUNTED_FIELD: Final = "counted"
 
 
@@ -28,9 +26,9 @@ def retry_selection(
     model_admin: WebhooksAdmin, request: HttpRequest, rows: QuerySet[InboundEvent], *, repeat: bool
 ) -> HttpResponse | None:
     """Make the selected events due, or return a page that asks first. See `process_again()`."""
-    is_confirmed = _SELECTED_FIELD in request.POST
+    is_confirmed = SELECTED_FIELD in request.POST
     if is_confirmed:
-        rows = rows.filter(pk__in=_read_keys(request, _SELECTED_FIELD))
+        rows = rows.filter(pk__in=read_keys(request, SELECTED_FIELD, MAX_SELECTED))
     events = get_selected_rows(request, rows, MAX_SELECTED)
     counted = _select(events).filter(body__isnull=False)
     if not repeat:
@@ -53,14 +51,10 @@ def retry_selection(
         )
     try:
         with pages.submit_once(request):
-            _retry(request, events, _read_keys(request, _COUNTED_FIELD), repeat=repeat)
+            _retry(request, events, read_keys(request, _COUNTED_FIELD, MAX_SELECTED), repeat=repeat)
     except AlreadySubmitted:
         messages.info(request, pages.ALREADY_SUBMITTED)
     return None
-
-
-def _read_keys(request: HttpRequest, name: str) -> set[int]:
-    return {int(key) for key in re.findall(r"[0-9]{1,18}", request.POST.get(name, ""))[:MAX_SELECTED]}
 
 
 def _select(events: Sequence[InboundEvent]) -> QuerySet[InboundEvent]:

@@ -107,15 +107,17 @@ def handle_action_page(
     *,
     obj: Any = None,
     initial: dict[str, Any] | None = None,
+    return_url: str = "",
 ) -> HttpResponse:
     """Show an action's form on GET and run the action on POST. The caller must check permissions.
 
     Args:
         obj: The object to act on, or None if the form selects the rows.
         initial: The form's initial data.
+        return_url: The page to return to, instead of the object's page or the list.
     """
     view_name, url_args = ("changelist", []) if obj is None else ("change", [obj.pk])
-    return_url = display.admin_url(
+    return_url = return_url or display.admin_url(
         model_admin.admin_site, f"{model_admin.opts.model_name}_{view_name}", *url_args
     )
     if action.redirects_to_overview:

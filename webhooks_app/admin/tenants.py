@@ -2,17 +2,18 @@
 
 from collections.abc import Collection
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlencode
 
 from django import forms
 from django.contrib import admin, messages
+from django.contrib.admin.utils import flatten_fieldsets, unquote
 from django.contrib.admin.widgets import ForeignKeyRawIdWidget
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import Model, Q, QuerySet
 from django.http import HttpRequest, HttpResponse
-from django.shortcuts import redirect
+from django.shortcuts import get_object_or_404, redirect
 from django.template.defaultfilters import filesizeformat
 from django.urls import URLPattern, path
 from django.utils.html import format_html
@@ -24,11 +25,21 @@ from ..actions.endpoints.lifecycle import disable_former_partner_endpoints
 from ..core.text.readable import make_readable
 from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
-from ..pages.forms import SplitTimestampField, TrimMixin
+from ..pages.forms import TrimMixin
+from ..pages.submissions import AlreadySubmitted
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
+from .columns import time_column
 from .customer_names import find_customers, warn_about_unknown_tenant
-from .pages import handle_action_page
+from .forms import MergingModelForm
+from .pages import (
+    ADMIN_CALLER,
+    ALREADY_SUBMITTED,
+    handle_action_page,
+    reject_duplicate,
+    render_sectioned_form,
+)
+from .suspensions import find_suspension_link, handle_suspension_page
 from .tenant_removal import REMOVAL_PERMISSIONS, REMOVE
 
 # Maximum number of objects of each model that are listed as preventing a deletion.
@@ -36,10 +47,7 @@ MAX_LISTED_DEPENDENTS = 20
 
 
 class OwnerForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """A form for a tenant or partner, whose primary key the user enters."""
-
-    class Meta:
-        field_classes = {"suspended_at": SplitTimestampField}
+    """A form for a new tenant or partner, whose primary key the user enters."""
 
     def clean_id(self) -> str:
         """Reject an ID that already exists in the delivery database.
@@ -58,6 +66,28 @@ class OwnerAdmin(WebhooksAdmin):
 
     form = OwnerForm
 
+    suspended = time_column("suspended_at", "suspended since")
+
+    def get_urls(self) -> list[URLPattern]:
+        """Add the pages that suspend and resume."""
+        patterns = [
+            path(
+                f"{verb}/",
+                self.admin_site.admin_view(getattr(self, f"{verb}_view")),
+                name=f"webhooks_app_{self.opts.model_name}_{verb}",
+            )
+            for verb in ("suspend", "resume")
+        ]
+        return [*patterns, *super().get_urls()]
+
+    def suspend_view(self, request: HttpRequest) -> HttpResponse:
+        """Ask for confirmation, then suspend the owner."""
+        return handle_suspension_page(self, request, suspend=True)
+
+    def resume_view(self, request: HttpRequest) -> HttpResponse:
+        """Ask for confirmation, then resume the owner."""
+        return handle_suspension_page(self, request, suspend=False)
+
     def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Any]:
         """Search by ID prefix."""
         return queryset.filter(id__istartswith=term)
@@ -66,10 +96,62 @@ class OwnerAdmin(WebhooksAdmin):
         """Make the ID read-only on existing rows, because changing it would create a new row."""
         return ("id",) if obj else ()
 
-    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
-        """Save to the delivery database. Adding a row never overwrites an existing one."""
+    def change_view(
+        self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
+    ) -> HttpResponse:
+        """Show the row, or save the fields that the user has changed."""
+        owner = self.get_object(request, unquote(object_id))
+        if owner is None:  # Django reports that.
+            return super().change_view(request, object_id, form_url, extra_context)
+        may_change = self.has_change_permission(request, owner)
+        if not may_change and (request.method == "POST" or not self.has_view_permission(request, owner)):
+            raise PermissionDenied
+        fields = self.get_form(request, owner).base_fields
+        form = MergingModelForm(
+            request.POST if request.method == "POST" else None, instance=owner, model_fields=fields
+        )
+        try:
+            if form.has_conflicts:  # The other change may be this very submission.
+                reject_duplicate(request)
+            if form.is_valid():
+                if form.changes:
+                    with form.saving(request, ADMIN_CALLER):
+                        self._save_changes(request, form, owner)
+                messages.success(request, f"The {self.opts.verbose_name} was saved.")
+                return self.response_post_save_change(request, owner)
+        except ValidationError as error:
+            form.add_error(None, error)
+        except AlreadySubmitted:
+            messages.warning(request, ALREADY_SUBMITTED)
+            return self.response_post_save_change(request, owner)
+        names = flatten_fieldsets(self.get_fieldsets(request, owner))
+        details = [(None, {"fields": [*(name for name in names if name not in fields), "suspended"]})]
+        response: Any = render_sectioned_form(
+            self, request, form, details, editable=may_change and bool(fields)
+        )
+        response.template_name = "admin/webhooks_app/owner_change_form.html"
+        response.context_data.update(
+            extra_context or {}, suspension=find_suspension_link(self, request, owner)
+        )
+        return cast(HttpResponse, response)
+
+    def _save_changes(self, request: HttpRequest, form: MergingModelForm, owner: Model) -> None:
+        """Apply the changes to the row as it is now. Raise ValidationError if the result is invalid."""
         with transaction.atomic(using=self.alias(request)):
-            obj.save(using=self.alias(request), force_insert=not change)
+            rows = self.model._default_manager.using(self.alias(request))
+            current = get_object_or_404(rows.select_for_update(no_key=True), pk=owner.pk)
+            for name, value in form.changes.items():
+                setattr(current, name, value)
+            unchanged = [field.name for field in self.opts.fields if field.name not in form.changes]
+            current.full_clean(exclude=unchanged)
+            self.save_model(request, current, form, change=True)
+        self.log_change(request, current, [{"changed": {"fields": sorted(form.changes)}}])
+
+    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
+        """Save the changed fields to the delivery database. Adding a row never overwrites an existing one."""
+        with transaction.atomic(using=self.alias(request)):
+            changed = list(form.changes) if change else None
+            obj.save(using=self.alias(request), force_insert=not change, update_fields=changed)
             self._record_change(request, [obj], "changed" if change else "added")
 
     def get_deleted_objects(
@@ -141,7 +223,7 @@ class PartnerAdmin(OwnerAdmin):
 
     hide_from_menu = True
     list_display = ("id", "suspended_at", "storage_used")
-    fields = ("id", "suspended_at")
+    fields = ("id",)
     search_help_text = "Search by ID or ID prefix."
 
 
@@ -167,7 +249,7 @@ class TenantAdmin(OwnerAdmin):
         "suspended_at",
         "storage_used",
     )
-    fields = ("id", "partner", "retention_days", "rate_per_second", "rate_burst", "suspended_at")
+    fields = ("id", "partner", "retention_days", "rate_per_second", "rate_burst")
     raw_id_fields = ("partner",)
     search_help_text = "Search by name, ID or ID prefix, or by partner ID."
     actions = ("remove_selected",)

@@ -30,10 +30,20 @@ from ..topics.subscriptions import (
 from . import display
 from .base import ReadOnlyAdmin, get_selected_rows, run_for_each, staff_actor
 from .columns import json_column, text_column, time_column
+from .confirmations import IrreversibleAction, confirm_and_run
 from .pages import ADMIN_CALLER, ALREADY_SUBMITTED, render_sectioned_form
 from .topic_forms import CreateSubscriptionForm, UpdateSubscriptionForm
 
 MAX_SELECTED = 100
+_DELETE = IrreversibleAction(
+    title="Delete topic subscriptions",
+    text="This deletes these subscriptions, their positions in the topics and their rejected records. Their "
+    "events are kept. To stop reading temporarily, pause them instead.",
+    button="Delete",
+    describe=lambda row: f"{row.url} ({row.public_id}), rejected records: {row.refused:,}",
+    run=delete_subscription,
+    limit=MAX_SELECTED,
+)
 
 
 def _has_sources() -> bool:
@@ -179,9 +189,9 @@ class TopicSubscriptionAdmin(TopicsAdmin):
         run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), resume)
 
     @admin.action(description="Delete", permissions=["manage"])
-    def delete_subscriptions(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+    def delete_subscriptions(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
         """Delete the selected subscriptions. The topics on the broker are not affected."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), delete_subscription)
+        return confirm_and_run(self, request, queryset, _DELETE)
 
 
 class RefusedRecordAdmin(TopicsAdmin):

@@ -28,6 +28,7 @@ ROUTES_BY_NAME: Final = {
     "webhook-replay": "v1/webhooks/<str:id>/replay",
     "webhook-resume": "v1/webhooks/<str:id>/resume",
     "webhook-rotate-secret": "v1/webhooks/<str:id>/rotate-secret",
+    "webhook-expire-old-secrets": "v1/webhooks/<str:id>/expire-old-secrets",
     "webhook-rotate-token": "v1/webhooks/<str:id>/rotate-token",
     "webhook-secrets": "v1/webhooks/<str:id>/secrets",
     "webhook-status": "v1/webhooks/<str:id>/status",

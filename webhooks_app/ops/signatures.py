@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from django.utils.timezone import localtime
 
 from ..actions.endpoints.keys import is_placeholder
-from ..actions.endpoints.secrets import MAX_OVERLAP_HOURS
+from ..actions.endpoints.secrets import MAX_OVERLAP_HOURS, SECRETS_EXPIRED
 from ..core.chat.responses import find_chat_target
 from ..core.errors.causes import Cause
 from ..core.errors.signatures import add_signature_advice, find_key_end, may_concern_signature
@@ -104,11 +104,12 @@ class SignatureAdvisor:
             target_type="webhook",
             target_id__in=list(self._last_successes),
             created_at__gte=min(self._last_successes.values()) - timedelta(hours=MAX_OVERLAP_HOURS),
-            action="webhook.secret_rotated",
+            action__in=("webhook.secret_rotated", SECRETS_EXPIRED),
         )
         ends = defaultdict(list)
         for entry in rotations:
-            if isinstance(hours := entry.details.get("overlap_hours"), int):
+            hours = 0 if entry.action == SECRETS_EXPIRED else entry.details.get("overlap_hours")
+            if isinstance(hours, int):
                 ends[entry.target_id].append(entry.created_at + timedelta(hours=hours))
         return ends
 

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 from django.db.models import Case, F, QuerySet, Value, When
 
 from ..actions.access.actor import Actor, find_missing_permissions
+from ..actions.deliveries.reasons import Outcome
 from ..actions.deliveries.search import readable_events
 from ..core.events.envelope import format_timestamp
 from ..core.ids import delivery_id, format_id
@@ -58,6 +59,25 @@ def _read_deliveries(actor: Actor, rows: QuerySet[Delivery], plan: ChunkPlan) ->
             )
             for row in chunk
         ]
+
+
+def build_unsent_row(outcome: Outcome) -> Row:
+    """Return a row of the deliveries' table for an event without a delivery. The event must be readable."""
+    event = outcome.event
+    values = {
+        "webhook_id": outcome.endpoint.public_id,
+        "tenant_id": outcome.endpoint.tenant_id,
+        "event_id": event.public_id,
+        "event_type": event.type,
+        "subject": event.subject,
+        "owner_kind": event.owner_kind,
+        "owner_id": event.owner_id,
+        "state_name": "No delivery",
+        "attempts": 0,
+        "last_error": outcome.reason and outcome.reason.value,
+        "occurred_at": _format_time(event.occurred_at),
+    }
+    return tuple(values.get(column) for column in TABLES[Delivery].columns)
 
 
 _ATTEMPT_COLUMNS: Final = (

@@ -4,7 +4,7 @@ Each download holds an export slot. The slots limit how many exports can run con
 """
 
 from codecs import BOM_UTF8
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -15,7 +15,7 @@ from django.utils import timezone
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.export_slots import ExportSlot
-from ..core.text.export_formats import CSV, MEDIA_TYPES, encode_header, encode_rows
+from ..core.text.export_formats import CSV, MEDIA_TYPES, Row, encode_header, encode_rows
 from ..core.text.texts import translatable
 from ..db import transactions
 from ..db.chunks import ChunkPlan, plan_chunks
@@ -56,13 +56,19 @@ def select_attempts(deliveries: QuerySet[Delivery]) -> QuerySet[Attempt]:
 
 
 def stream_export(
-    actor: Actor, rows: QuerySet[Any], file_format: str, *, for_spreadsheet: bool = False
+    actor: Actor,
+    rows: QuerySet[Any],
+    file_format: str,
+    *,
+    for_spreadsheet: bool = False,
+    last_rows: Sequence[Row] = (),
 ) -> StreamingHttpResponse:
     """Return a download of deliveries or attempts, newest first.
 
     Args:
         rows: The rows to export. The caller must check that the actor may list them.
         for_spreadsheet: Start a CSV file with a byte order mark, without which Excel misreads UTF-8.
+        last_rows: Rows to append, with the table's columns.
 
     Raises:
         InvalidRequest: The format is unknown, or there are more than MAX_EXPORT_ROWS rows.
@@ -84,6 +90,8 @@ def stream_export(
         for chunk in table.read(actor, rows, plan):
             slot.acquire()  # Renew the slot, which would otherwise expire during a long download.
             yield encode_rows(file_format, table.columns, chunk)
+        if last_rows:
+            yield encode_rows(file_format, table.columns, last_rows)
 
     response = _ExportResponse(generate(), content_type=f"{MEDIA_TYPES[file_format]}; charset=utf-8")
     response.slot = slot

@@ -113,3 +113,9 @@ class SplitTimestampField(forms.SplitDateTimeField):
         if parsed := _parse_localized(time, "TIME_INPUT_FORMATS"):
             time = parsed.time().isoformat()
         return _parse_time(f"{date} {time}")
+
+
+class ExpireSecretsForm(forms.Form):
+    """Confirms the end of a rotation's overlap. The field is the newest old key that the page showed."""
+
+    through_version = forms.IntegerField(widget=forms.HiddenInput, min_value=0)

@@ -53,6 +53,7 @@ from ..pages.deliveries import (
     get_event_title,
 )
 from ..pages.delivery_tone import choose_tone
+from ..pages.export_tables import build_unsent_row
 from ..pages.exports import select_attempts, stream_export
 from ..pages.live import live_view, watch_delivery, watch_endpoints
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
@@ -187,7 +188,12 @@ def render_list(
         context |= explain_search(request, actor, form, selection, rows=context["rows"])
     state = form.cleaned_data.get("state", "")
     query = {name: request.GET[name] for name in form.fields if name != "state" and request.GET.get(name)}
-    next_page_query = page.cursor and urlencode({**query, "state": state, "before": page.cursor})
+    has_matched = bool(page.deliveries or context.get("unsent")) or "matched" in request.GET
+    next_page = {**query, "state": state, "before": page.cursor}
+    is_full = len(page.deliveries) == PAGE_SIZE
+    if has_matched and not is_full:
+        next_page["matched"] = "1"
+    next_page_query = page.cursor and urlencode(next_page)
     offers_held = state == "held" or (endpoint is not None and not endpoint.state.enabled)
     response = render(
         request,
@@ -203,6 +209,9 @@ def render_list(
         types=[event_type.name for event_type in get_readable_types(actor, endpoint)],
         now=timezone.now(),
         older=next_page_query,
+        # A short page has stopped at the limit of its scan, so the next one may be empty.
+        older_label=_("Older") if is_full else _("Search older events"),
+        is_continued=has_matched,
         query=urlencode(query),
         timeless_query=urlencode(
             {
@@ -256,7 +265,7 @@ def _fetch_page(selection: DeliverySelection, before: str) -> _Page:
 
 @customer_view
 def export(request: HttpRequest, actor: Actor, table: str, file_format: str) -> Any:
-    """Download the deliveries that match the list's filters, or their attempts."""
+    """Download the deliveries that match the list's filters and its "No delivery" rows, or the attempts."""
     if table not in EXPORT_LABELS:
         raise not_found("route_not_found")
     form = DeliveryFilterForm(request.GET)
@@ -264,9 +273,16 @@ def export(request: HttpRequest, actor: Actor, table: str, file_format: str) -> 
         raise InvalidRequest(
             [(each.name, f"{each.label}: {error}") for each in form for error in each.errors]
         )
-    deliveries = form.select(actor).select_all()
-    rows = select_attempts(deliveries) if table == "attempts" else deliveries
-    return stream_export(actor, rows, file_format, for_spreadsheet=True)
+    selection = form.select(actor)
+    deliveries = selection.select_all()
+    if table == "attempts":
+        return stream_export(actor, select_attempts(deliveries), file_format, for_spreadsheet=True)
+    unsent = []
+    if form.cleaned_data["q"]:
+        listed = build_delivery_rows(actor, _fetch_page(selection, "").deliveries, {})
+        unsent = explain_search(request, actor, form, selection, rows=listed).get("unsent", [])
+    last_rows = [build_unsent_row(row["outcome"]) for row in unsent]
+    return stream_export(actor, deliveries, file_format, for_spreadsheet=True, last_rows=last_rows)
 
 
 @live_view

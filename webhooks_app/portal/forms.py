@@ -2,7 +2,7 @@
 
 import re
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from django import forms
 from django.http import HttpRequest, QueryDict
@@ -19,7 +19,7 @@ from ..core.validation import InvalidValue
 from ..destinations.kinds import get_broker
 from ..exceptions import InvalidRequest
 from ..models import Endpoint
-from ..pages.endpoint_form.base import Section, SectionedForm, Values
+from ..pages.endpoint_form.base import Fields, Section, Values
 from ..pages.endpoint_form.basics import DestinationSection
 from ..pages.endpoint_form.credentials import CLOUD_KINDS, CertificatesSection, LoginSection, RoleSection
 from ..pages.endpoint_form.delivery import (
@@ -32,7 +32,7 @@ from ..pages.endpoint_form.delivery import (
 from ..pages.endpoint_form.events import EventsSection
 from ..pages.endpoint_form.filters import PREVIEW_PARAMETER
 from ..pages.endpoint_form.form import ADVANCED_SECTIONS, BASIC_SECTIONS, SWITCH_PARAMETER, EndpointForm
-from ..pages.endpoint_form.merging import MergingForm
+from ..pages.endpoint_form.merging import FINGERPRINTS_FIELD, MergingForm
 from ..pages.endpoint_form.offer import get_portal_offer
 from ..pages.endpoint_form.retries import RetriesSection
 from ..pages.forms import TimestampField, TrimMixin
@@ -206,8 +206,27 @@ def _find_original(request: HttpRequest, actor: Actor, draft: QueryDict | None) 
     return original
 
 
-class RotateForm(SectionedForm[Endpoint]):
+class _SchemesSection(Section[Endpoint]):
+    """The signature schemes that apply after a rotation."""
+
+    def get_fields(self) -> Fields:
+        """Return the field, if the project offers it."""
+        if "signing" not in conf.current().PORTAL_OPTIONS:
+            return {}
+        self._schemes = list(get_current_schemes(load_active_keys(self.edited)))
+        field = SigningField(_("Requests also carry the previous signatures until the old secret expires."))
+        field.restrict(get_portal_offer().restrict_to(get_broker(self.edited.url)).schemes, self._schemes)
+        return {"signing": field}
+
+    def get_initial(self) -> Values:
+        """Return the current schemes."""
+        return {"signing": self._schemes}
+
+
+class RotateForm(MergingForm[Endpoint]):
     """The options of a secret rotation. `overlap` is the number of hours until the old secret expires."""
+
+    basic_section_classes = (_SchemesSection,)
 
     overlap = forms.TypedChoiceField(
         label=_("Expire the old secret"),
@@ -216,18 +235,11 @@ class RotateForm(SectionedForm[Endpoint]):
         initial="24",
     )
 
-    signing = SigningField(_("Requests also carry the previous signatures until the old secret expires."))
-    keep_secret = build_keep_secret_field()
-    secret = build_secret_field()
-
-    def __init__(self, request: HttpRequest, endpoint: Endpoint) -> None:
-        super().__init__(request.POST or None, focus=request.GET.get("field", ""))
-        self.initial["signing"] = get_current_schemes(load_active_keys(endpoint))
-        cast(SigningField, self.fields["signing"]).restrict(
-            get_portal_offer().restrict_to(get_broker(endpoint.url)).schemes, self.initial["signing"]
-        )
-        if "signing" not in conf.current().PORTAL_OPTIONS:
-            self.fields = {"overlap": self.fields["overlap"]}
+    def __init__(self, data: QueryDict | None, **kwargs: Any) -> None:
+        super().__init__(data, **kwargs)
+        if self.sections:
+            self.fields |= {"keep_secret": build_keep_secret_field(), "secret": build_secret_field()}
+            self.fields["secret"].widget.attrs.setdefault("class", "wh-input")
 
     def clean(self) -> dict[str, Any]:
         """Validate `keep_secret` here, because the action's error message would use the API's field names."""
@@ -239,7 +251,7 @@ class RotateForm(SectionedForm[Endpoint]):
 
     def values(self) -> Values:
         """Return the arguments of `rotate_secret()`."""
-        values = dict(self.cleaned_data)
+        values = {name: value for name, value in self.cleaned_data.items() if name != FINGERPRINTS_FIELD}
         return {"overlap_hours": values.pop("overlap"), **values}
 
 

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
+from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.translation import gettext
 
@@ -23,7 +24,7 @@ from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secret_hints import list_secret_hints
-from ..actions.endpoints.secrets import rotate_secret
+from ..actions.endpoints.secrets import expire_old_secrets, rotate_secret, select_old_keys
 from ..actions.endpoints.url_verification import is_unverified
 from ..conf.routing import reverse_url
 from ..core.errors.causes import Cause
@@ -34,6 +35,7 @@ from ..models import Attempt, Endpoint
 from ..pages import texts
 from ..pages.attempts import describe_attempt, extract_response_message
 from ..pages.consumers import build_consumer_context
+from ..pages.forms import ExpireSecretsForm
 from ..pages.readiness import get_page_status, is_ready
 from ..pages.sent_requests import RequestDisplay
 from ..pages.submissions import FIELD_NAME, AlreadySubmitted, create_token
@@ -46,8 +48,9 @@ from .forms import RotateForm, build_endpoint_form
 from .idempotency import find_first_result, render_lost_secret, submit_once
 from .page import customer_view, is_delayed, render
 
-# In a signature test, these status codes show that the receiver rejected the invalid signature.
-REJECTION_STATUSES: Final = range(400, 500)
+# In a signature test, these status codes show that the receiver rejected the invalid signature. Others,
+# such as 404 or 429, are also returned by a server that verifies nothing.
+REJECTION_STATUSES: Final = frozenset({400, 401, 403})
 _ORIGINAL_INPUT: Final = re.compile(rf"""<input\b(?:[^>"]|"[^"]*")*?\sname=["']?{ORIGINAL_FIELD}\b""")
 
 
@@ -112,7 +115,7 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
     """Rotate an endpoint's signing secret."""
     require(actor, WEBHOOKS_SECRETS)
     endpoint = get_endpoint(actor, id)
-    form = RotateForm(request, endpoint)
+    form = RotateForm(request.POST or None, instance=endpoint, focus=request.GET.get("field", ""))
     if form.is_valid():
         try:
             with submit_once(request, actor, allow_edits=False) as record_endpoint:
@@ -128,6 +131,29 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
         request,
         "rotate_secret",
         form=form,
+        endpoint=endpoint,
+        name=texts.get_endpoint_names(endpoint).label,
+        secret_hints=list_secret_hints(actor, endpoint),
+    )
+
+
+@customer_view
+def expire_old_secret(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
+    """Ask for confirmation, then end the overlap of a rotation."""
+    require(actor, WEBHOOKS_SECRETS)
+    endpoint = get_endpoint(actor, id)
+    form = ExpireSecretsForm(request.POST or None)
+    settings_url = reverse_url("webhooks_portal:settings", [endpoint.public_id], request=request)
+    if form.is_valid():
+        expire_old_secrets(actor, endpoint, **form.cleaned_data)
+        return redirect(f"{settings_url}?done=secret_expired")
+    newest = select_old_keys(endpoint, timezone.now()).first()
+    if newest is None:
+        return redirect(settings_url)
+    return render(
+        request,
+        "expire_secret",
+        form=ExpireSecretsForm(initial={"through_version": newest.version}),
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
         secret_hints=list_secret_hints(actor, endpoint),

@@ -164,6 +164,7 @@ def _build_row(outcome: Outcome) -> dict[str, Any]:
         outcome = replace(outcome, conditions=())
         step = ""
     return {
+        "outcome": outcome,
         "event": event,
         "title": get_event_title(event) or event.public_id,
         "endpoint": outcome.endpoint,

@@ -24,6 +24,7 @@ urlpatterns = [
     route("<str:id>/", webhooks.detail, name="webhook"),
     route("<str:id>/settings/", webhooks.settings, name="settings"),
     route("<str:id>/secret/", onboarding.rotate_endpoint_secret, name="secret"),
+    route("<str:id>/secret/expire/", onboarding.expire_old_secret, name="expire_secret"),
     route("<str:id>/consumer/", consumer.show_consumer, name="consumer"),
     route("<str:id>/recover/", recovery.recover_events, name="recover"),
     route("<str:id>/replay/", replay.replay_period, name="replay"),

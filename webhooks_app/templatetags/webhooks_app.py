@@ -39,11 +39,14 @@ def webhooks_app_index(context: RequestContext) -> SafeString:
     The view for this page belongs to the admin site, so the app cannot decorate it with `english_view()`.
     """
     from ..admin.display import current_site
+    from ..admin.endpoints import has_endpoint_pages
     from ..admin.language import use_english
 
     page = cast(template.Template, context.template).engine.get_template("admin/webhooks_app/index_page.html")
     title = f"{apps.get_app_config('webhooks_app').verbose_name} administration"
-    with use_english(current_site(context.request)), context.push(title=title):
+    site = current_site(context.request)
+    has_overview = has_endpoint_pages(site) and context.request.user.has_perm("webhooks_app.view_endpoint")
+    with use_english(site), context.push(title=title, has_overview=has_overview):
         return page.render(context)
 
 

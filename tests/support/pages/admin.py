@@ -42,6 +42,11 @@ def fields_of(html: str, /, **changes: Any) -> dict[str, Any]:
     return {**{name: value for name, value in reader.values.items() if value is not None}, **changes}
 
 
+def confirm_action(client: Client, page: Any) -> Any:
+    """Submit the confirmation page of an admin action, and return the next page."""
+    return client.post(page.wsgi_request.get_full_path(), fields_of(page.text), follow=True)
+
+
 def missed_url(pk: int) -> str:
     """Return the URL of an endpoint's missed events page."""
     return reverse("admin:webhooks_app_endpoint_missed", args=[pk])

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 
 from django.db import DatabaseError, transaction
 from django.db.models import Q, QuerySet
+from django.utils import timezone
 
 from ... import conf
 from ...core.validation import InvalidValue
@@ -58,7 +59,7 @@ def create_api_key(
     Args:
         permissions: API permissions such as `events:write` or `webhooks:manage`, and any custom permissions
             that sensitive event types require. By default, the key has no permissions.
-        expires_at: An aware datetime, or None for a key that never expires.
+        expires_at: An aware datetime in the future, or None for a key that never expires.
 
     Raises:
         InvalidRequest: One or more values are invalid.
@@ -192,5 +193,9 @@ def _validate_name(name: object) -> None:
 
 
 def _validate_expiry(value: object) -> None:
-    if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
+    if value is None:
+        return
+    if not isinstance(value, datetime) or value.utcoffset() is None:
         raise InvalidValue("expires_at", "must be a date and time with a time zone")
+    if value <= timezone.now():
+        raise InvalidValue("expires_at", "must be in the future")

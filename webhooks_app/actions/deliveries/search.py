@@ -122,8 +122,8 @@ def search_events(
     if not (is_indexed and has_older):
         return matches
     warning = translatable(
-        "Older events were looked up in an index, which lacks the words in the middle of a subject. To "
-        "search whole subjects, enter {search}",
+        "Older events may be missing if your text is in the middle of their subject. To find those too, "
+        "enter {search}",
         search=_add_wildcards(words, tenants or {}),
     )
     return replace(matches, warnings=(warning,))

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from django.db import transaction
-from django.db.models import F, Q
+from django.db.models import F, Q, QuerySet
 
 from ... import conf
 from ...core.chat.urls import is_masked, is_secret_url
@@ -37,6 +37,8 @@ from .pull import check_pull_schemes
 from .schemes import change_schemes
 
 MAX_OVERLAP_HOURS = 168
+# The audit log's action for the early end of an overlap.
+SECRETS_EXPIRED = "webhook.old_secrets_expired"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,8 @@ def rotate_secret(
             delete the old keys immediately.
         secret: An existing secret or `whsk_` private key to import. By default, one is generated.
         signing: The signature schemes to use from now on. By default, they do not change.
-        keep_secret: Change only the schemes, immediately, and keep the current keys.
+        keep_secret: Change only the schemes, immediately, and keep the current keys. An overlap of 0 still
+            deletes the keys that earlier rotations have replaced.
 
     Raises:
         InvalidRequest: The overlap, secret or schemes are invalid.
@@ -95,7 +98,10 @@ def rotate_secret(
         errors.add("keep_secret", "requires `signing`, and cannot be combined with `secret`")
     errors.raise_if_any()
     if keep_secret:
-        return RotationResult(change_schemes(actor, endpoint, schemes), None)
+        kept_keys = change_schemes(actor, endpoint, schemes)
+        if overlap_hours == 0:
+            expire_old_secrets(actor, endpoint)
+        return RotationResult(kept_keys, None)
     has_earlier_events = would_block_earlier_events(actor, endpoint)
     errors.check(keys.check_key_compatible, supplied_key, schemes)
     errors.raise_if_any()
@@ -126,6 +132,36 @@ def rotate_secret(
     return RotationResult(
         new_keys, overlap_end if overlap_end > now else None, tuple(advice.get_secret_warnings(supplied_key))
     )
+
+
+def expire_old_secrets(actor: Actor, endpoint: Endpoint, *, through_version: int | None = None) -> int:
+    """Delete the keys that a rotation has replaced, and return how many of them were still active.
+
+    Args:
+        through_version: Keep the keys with a higher version. A page passes the newest old key that it has
+            shown, so that it does not end the overlap of a later rotation.
+
+    Raises:
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:secrets`.
+    """
+    require(actor, WEBHOOKS_SECRETS)
+    alias = conf.current().DATABASE
+    with locked_endpoint(actor, endpoint) as (current, _):
+        now = transactions.db_now(alias)
+        rows = select_old_keys(current, now)
+        if through_version is not None:
+            rows = rows.filter(version__lte=through_version)
+        count = rows.delete()[0]
+        if count:
+            change_endpoint(alias, current, now)
+            audit.record(actor, SECRETS_EXPIRED, current, details={"keys": count}, now=now)
+    return count
+
+
+def select_old_keys(endpoint: Endpoint, now: datetime) -> QuerySet[EndpointSecret]:
+    """Return the keys that a rotation has replaced and that still sign requests, newest first."""
+    return EndpointSecret.objects.filter(endpoint=endpoint, expires_at__gt=now).order_by("-version")
 
 
 def _load_schemes(alias: str, endpoint: Endpoint) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ from ...actions.endpoints.lifecycle import delete_endpoint, dismiss_missed, paus
 from ...actions.endpoints.preview import preview_filter
 from ...actions.endpoints.pull import rotate_token
 from ...actions.endpoints.register import register_endpoint
-from ...actions.endpoints.secrets import rotate_secret
+from ...actions.endpoints.secrets import expire_old_secrets, rotate_secret
 from ...actions.endpoints.update import update_endpoint
 from ...conf.routing import reverse_url
 from ...core.matching.subscriptions import EventAttributes
@@ -169,6 +169,24 @@ class WebhookViewSet(ApiViewSet):
             warnings=result.warnings,
             **_serialize_new_keys(result.keys),
         )
+
+    @Operation(
+        "expireOldWebhookSecrets",
+        permission=WEBHOOKS_SECRETS,
+        staff_permissions=("change_endpoint",),
+        response=responses.Webhook,
+        errors=("webhook_not_found",),
+    )
+    @action(detail=True, methods=["post"])
+    def expire_old_secrets(self, request: Request, id: str) -> Response:
+        """Expire a webhook's old secrets.
+
+        Ends the overlap of earlier rotations now, so that requests are signed only with the current secret.
+        """
+        endpoint = get_endpoint(self.actor, id)
+        self.validate_empty_body()
+        expire_old_secrets(self.actor, endpoint)
+        return self.respond(get_endpoint(self.actor, id))
 
     @Operation(
         "rotatePullToken",

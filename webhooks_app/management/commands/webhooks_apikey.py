@@ -9,6 +9,7 @@ from django.utils import timezone
 from ...actions.access.actor import EVENTS_WRITE, PERMISSIONS, SCOPES, operator
 from ...actions.access.api_keys import create_api_key, revoke_api_key
 from ...actions.access.visible import visible_api_keys
+from ...actions.endpoints.advice import get_tenant_case_warnings
 from ...core.text.trimming import trim
 from ...core.text.untrusted import escape_unprintable
 from ...models import ApiKey
@@ -69,6 +70,8 @@ class Command(DatabaseCommand):
             expires_at=None if days is None else timezone.now() + timedelta(days=days),
         )
         self.stderr.write(f"Created {created.api_key.public_id}. Store the key now. It is not shown again.")
+        for warning in get_tenant_case_warnings(scope_id if scope == "tenant" else None):
+            self.stderr.write(escape_unprintable(warning))
         self.stdout.write(created.key)
 
     def _list(self, options: dict[str, Any]) -> None:

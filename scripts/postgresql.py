@@ -18,6 +18,7 @@ from scripts.conda import install_from_conda_forge, succeeds
 from scripts.results import summarize
 from scripts.servers.postgres import BIN_VARIABLE, DEBIAN_FOLDER, DEFAULT_LOCALE, LOCALE_VARIABLE, Postgres
 from scripts.servers.processes import ServerError
+from scripts.services import install_missing
 from scripts.suites import POSTGRESQL
 
 # The major version and the locale of each server.
@@ -96,6 +97,7 @@ def run_tests(version: int, locale: str, arguments: Sequence[str]) -> int:
 
 def main(arguments: Sequence[str]) -> int:
     """Run the tests on each server, even after one has failed, and return the exit code."""
+    install_missing(POSTGRESQL.servers)
     codes = []
     for version, locale in SERVERS:
         print(f"== PostgreSQL {version} with {locale} ==", flush=True)

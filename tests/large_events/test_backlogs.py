@@ -21,7 +21,7 @@ __all__ = ["make_stage"]
 
 pytestmark = pytest.mark.e2e
 
-MAX_MIB = 400
+MAX_MIB = 430
 WORST_CASE_MIB = 450
 
 

@@ -28,7 +28,7 @@ def leases(messages):
 
 
 def test_failed_message_follows_the_retry_schedule_alone(clock):
-    consumer = Consumer(policy="quick")
+    consumer = Consumer(policy="quick", ordering="none")
     send(1, 2, 3)
     messages = consumer.pull()
     clock.advance(seconds=2)

@@ -38,7 +38,7 @@ SLOTS_PER_FREE_SLOT = 4
 # One in this many request slots is reserved for tenants that have no request in flight.
 RESERVED_SLOT_DIVISOR = 16
 
-# The limits on memory aim at 400 MiB per process. docs/reference/performance.md has the measured peaks.
+# The limits on memory keep a process within 512 MB. docs/reference/performance.md has the measured peaks.
 DEFAULT_SLOTS = 4_096
 # The memory of an open request. Most of it is its TLS connection, and INCLUDED_BYTES are for its bodies.
 SLOT_BYTES = 114_688

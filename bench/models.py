@@ -113,3 +113,27 @@ class Item(AbstractItem):
     """A line of a connected order."""
 
     order = models.ForeignKey(Purchase, models.CASCADE, related_name="lines")
+
+
+class Queue(models.Model):
+    """A consumer of the plain views in `bench.plain_queue`."""
+
+    token = models.CharField(max_length=100, unique=True)
+
+    def __str__(self) -> str:
+        return f"Queue {self.pk}"
+
+
+class QueuedMessage(models.Model):
+    """A message for such a consumer."""
+
+    queue = models.ForeignKey(Queue, models.CASCADE)
+    body = models.TextField()
+    due_at = models.DateTimeField(auto_now_add=True)
+    is_done = models.BooleanField(default=False)
+
+    class Meta:
+        indexes = [models.Index(fields=["queue", "id"], name="bench_open", condition=models.Q(is_done=False))]
+
+    def __str__(self) -> str:
+        return f"Message {self.pk}"

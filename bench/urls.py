@@ -20,5 +20,6 @@ def resolve_actor(request: HttpRequest) -> Actor | None:
 urlpatterns = [
     path("admin/", admin.site.urls),
     path("portal/", include("webhooks_app.portal.urls")),
+    path("plain/", include("bench.plain_queue")),
     path("", include("webhooks_app.urls")),
 ]

@@ -91,6 +91,7 @@ ROWS = {
     "cpu_20_per_s": Row("cost", "cpu_at_20_per_second", in_quick=False),
     "cpu_200_per_s": Row("cost", "cpu_at_200_per_second", in_quick=False),
     "pull": Row("pulling", "compare_with_push", in_quick=False),
+    "pull_view": Row("pulling", "compare_with_view", in_quick=False),
     "disk_growth": Row("storage", "measure_steady_state", in_quick=False),
     "large_backlog": Row("cost", "large_backlog", in_quick=False),
     "four_hanging": Row("neighbours", "four_hanging"),

@@ -1,4 +1,4 @@
-"""The CPU time of pulling and acknowledging events, compared with pushing them.
+"""The CPU time of pulling and acknowledging events, compared with pushing them and with plain views.
 
 Both sides count everything that the sender runs: the worker, PostgreSQL and, for pulls, the web server.
 Neither counts the customer's program, which is the receiver or the consumer.
@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 from statistics import median
 from typing import Any
 
-from bench import filling
+from bench import filling, plain_queue
 from bench.benchmarks import Run
 from bench.benchmarks.cost import measure_backlog
 from bench.benchmarks.latency import TENANT
@@ -74,12 +74,12 @@ def _measure_pull(run: Run, events: int) -> int:
         stage.start_worker()
         filling.commit_events([TENANT] * WARM_UP_EVENTS)
         _fan_out(stage)
-        _consume(server, endpoint.public_id, token, WARM_UP_EVENTS)
+        _consume(server, f"/v1/webhooks/{endpoint.public_id}", token, WARM_UP_EVENTS)
         filling.commit_events([TENANT] * events)
         meter = stage.meter()
         server_start = cpu_seconds(server.pid)
         _fan_out(stage)
-        _consume(server, endpoint.public_id, token, events)
+        _consume(server, f"/v1/webhooks/{endpoint.public_id}", token, events)
         used = meter.used()
         server_seconds = cpu_seconds(server.pid) - server_start
     return round((server_seconds + used["product"] + used["postgres"]) / events * 1e6)
@@ -90,20 +90,47 @@ def _fan_out(stage: Stage) -> None:
     stage.wait(lambda: not OutboxEntry.objects.filter(dispatched_at=None).exists())
 
 
-def _consume(server: WebServer, endpoint_id: str, token: str, events: int) -> None:
+def _consume(server: WebServer, path: str, token: str, events: int, *, limit: int = BATCH_SIZE) -> None:
     """Pull and acknowledge the events in full batches, over one connection."""
     headers = {"Host": "localhost", "Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     acknowledged = 0
     with closing(HTTPConnection("127.0.0.1", server.port, timeout=30)) as connection:
 
         def post(operation: str, body: dict[str, Any]) -> Any:
-            connection.request(
-                "POST", f"/v1/webhooks/{endpoint_id}/{operation}", json.dumps(body).encode(), headers
-            )
+            connection.request("POST", f"{path}/{operation}", json.dumps(body).encode(), headers)
             return json.load(connection.getresponse())
 
-        for _ in range(events // BATCH_SIZE):
-            ids = [message["id"] for message in post("pull", {"limit": BATCH_SIZE})["data"]]
+        for _ in range(events // limit):
+            ids = [message["id"] for message in post("pull", {"limit": limit})["data"]]
             acknowledged += len(post("ack", {"ids": ids})["acknowledged"])
     if acknowledged != events:
         raise BenchError(f"Only {acknowledged} of {events} events were acknowledged.")
+
+
+def compare_with_view(run: Run) -> Iterator[Result]:
+    """Alternate between a pull endpoint and plain DRF views, in full batches and with single events."""
+    for limit, pulls in ((BATCH_SIZE, run.size(30, 10)), (1, run.size(300, 100))):
+        rounds = run.size(5, 1)
+        count = limit * pulls
+        costs: dict[str, list[float]] = {"app": [], "plain": []}
+        with run.stage() as stage, WebServer(stage.url) as server:
+            endpoint, _, token = endpoints.create_pull(["*"], TENANT)
+            stage.start_worker()
+            filling.commit_events([TENANT] * count * (rounds + 1))
+            _fan_out(stage)
+            plain_queue.fill(token, count * (rounds + 1))
+            for _ in range(rounds + 1):
+                for name, path in (("app", f"/v1/webhooks/{endpoint.public_id}"), ("plain", "/plain")):
+                    meter = stage.meter()
+                    server_start = cpu_seconds(server.pid)
+                    _consume(server, path, token, count, limit=limit)
+                    seconds = cpu_seconds(server.pid) - server_start + meter.used()["postgres"]
+                    costs[name].append(seconds / pulls * 1e3)
+        app_ms = median(costs["app"][1:])  # The first round warms the server up.
+        plain_ms = median(costs["plain"][1:])
+        figures = {
+            "app_cpu_ms": round(app_ms, 1),
+            "plain_cpu_ms": round(plain_ms, 1),
+            "cpu_ratio": round(app_ms / plain_ms, 2),
+        }
+        yield Result(f"pull_view_{limit}", figures, (at_most("cpu_ratio", 2.5),))

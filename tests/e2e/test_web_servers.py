@@ -1,9 +1,13 @@
 """Requests that wait for other servers, under Gunicorn: with Django's connection pool, and with gevent."""
 
+import html
 import json
+import os
 import re
+import subprocess
 import sys
-from contextlib import ExitStack, closing
+import time
+from contextlib import ExitStack, closing, contextmanager
 from urllib.parse import urlsplit
 
 import pytest
@@ -18,11 +22,13 @@ from tests.support.net.receiver import Receiver, Reply
 from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, settings_url, verb_url
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import emit
+from tests.support.waiting import wait_for
+from webhooks_app import emit, emit_many, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.models import Attempt, Delivery, Endpoint, TopicSubscription
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
+from webhooks_app.worker import inline
 
 pytestmark = [pytest.mark.pg, pytest.mark.django_db(transaction=True)]
 
@@ -206,3 +212,49 @@ def test_gevent_worker_looks_up_host_names(start_site, receiver, name_server):
         response = send()
         assert response.ok, f"{name}: {response.text}\n{site.server.text()}"
     assert (Endpoint.objects.count(), TopicSubscription.objects.count()) == (4, 2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("failure", ["raise ValueError", "no report"])
+def test_portal_consumer_recovers_at_full_speed(start_site, settings, tmp_path, failure):
+    """With `no report`, the failures reach the app only as timeouts."""
+    options = {**settings.WEBHOOKS, "PULL_ENDPOINTS": True, "PULL_ACK_SECONDS": 20}
+    options.pop("API_RATE_LIMITS", None)
+    settings.WEBHOOKS = options
+    site = start_site("--threads=8", CONN_MAX_AGE=60)
+    endpoint, secret, token = endpoints.create_pull(["*"], "acme")
+    page = site.request("GET", f"/portal/{endpoint.public_id}/consumer/", cookies=site._cookies).text
+    sample = html.unescape(re.search(r"(?s)<pre[^>]*>(.*?)</pre>", page)[1])
+    assert site.url in sample
+    variables = os.environ | {"PULL_TOKEN": token, "WEBHOOK_SECRET": secret, "no_proxy": "*"}
+
+    def send(count):
+        with transaction.atomic():
+            emit_many({"type": "order.paid", "data": {}, "tenant": "acme"} for _ in range(count))
+        inline.run()
+
+    @contextmanager
+    def run_consumer(code):
+        with (tmp_path / "output").open("w") as output, (tmp_path / "errors").open("w") as errors:
+            process = subprocess.Popen(
+                [sys.executable, "-c", code], env=variables, stdout=output, stderr=errors
+            )
+        with process:
+            try:
+                yield
+            finally:
+                process.kill()
+
+    send(3_000)
+    broken = "def print(*values, **options): raise ValueError\n" + sample
+    with run_consumer(broken.replace("failures.items()", "()") if failure == "no report" else broken):
+        time.sleep(14)
+    time.sleep(40)  # The first retry delay is about 30 seconds.
+    send(10)
+    started = time.monotonic()
+    with run_consumer(sample):
+        wait_for(lambda: not Delivery.objects.exclude(state="delivered").exists(), every=0.5)
+    print(f"{time.monotonic() - started:.1f} s")
+    handled = [line.split()[0] for line in (tmp_path / "output").read_text().splitlines()]
+    assert len(handled) == len(set(handled)) == 3_010
+    assert Attempt.objects.filter(status="failed").count() > 100

@@ -18,6 +18,7 @@ from celery.worker import strategy
 from django.core.checks import run_checks
 
 from . import conf
+from .beat import IF_DUE_HEADER
 from .liveness import LivenessFile
 from .pipeline import publisher
 from .pipeline.publisher import (
@@ -121,10 +122,6 @@ def tick() -> None:
     Celery beat runs this task every few seconds.
     """
     _wake(FAN_OUT)
-    if not (tick.request.called_directly or tick.request.is_eager):
-        from .worker import pruning
-
-        pruning.thread.get().notice_beat()
 
 
 @shared_task(name=PRUNE, ignore_result=True, acks_late=False)
@@ -136,13 +133,14 @@ def prune() -> None:
     from .worker import pruning
 
     _prepare_task()
-    next_run_in = publisher.get_time_to_next_run(PRUNE)
+    next_run_in = publisher.get_time_to_next_run(PRUNE)  # This serves only to report a late run.
     if prune.request.called_directly or prune.request.is_eager:
         limits = current_app.conf.task_time_limit, current_app.conf.task_soft_time_limit
         max_seconds = min([MAX_PRUNE_SECONDS, *(float(limit) / 2 for limit in limits if limit)])
         pruning.prune_in_caller(next_run_in, max_seconds=max_seconds)
     else:
-        pruning.thread.get().request_run(next_run_in)
+        is_conditional = bool((prune.request.headers or {}).get(IF_DUE_HEADER))
+        pruning.thread.get().request_run(next_run_in, only_if_due=is_conditional)
 
 
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)

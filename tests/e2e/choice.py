@@ -20,6 +20,8 @@ class Choice:
     celery: dict[str, Any] = field(default_factory=dict)
     transport_options: dict[str, Any] = field(default_factory=dict)
     constants: dict[str, Any] = field(default_factory=dict)
+    apps: list[str] = field(default_factory=list)
+    prune_check_seconds: float | None = None
     faults: list[dict[str, Any]] = field(default_factory=list)
 
     def environment(self) -> dict[str, str]:

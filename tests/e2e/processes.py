@@ -200,12 +200,13 @@ class Beat(Process):
 
     name = "beat"
     ready_mark = "beat: Starting"
+    arguments: tuple[str, ...] = ()
 
     def command(self) -> list[str]:
         schedule = str(self.log.with_suffix(".schedule"))
         return [
             *(sys.executable, "-m", "celery", "-A", "tests.e2e.app", "beat"),
-            *("-s", schedule, "-l", "INFO", "--pidfile="),
+            *("-s", schedule, "-l", "INFO", "--pidfile=", *self.arguments),
         ]
 
 

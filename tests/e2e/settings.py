@@ -1,6 +1,7 @@
 """Django settings for end-to-end subprocesses. The E2E variable contains the test's configuration as JSON.
 
-These processes and pytest all use the `e2e` alias as the delivery database. `default` is never used.
+These processes and pytest all use the `e2e` alias as the delivery database. Only beat's own tables use
+`default`.
 """
 
 from typing import Any
@@ -50,11 +51,15 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.dummy"}, ALIAS: database(
 WEBHOOKS = webhooks(CHOICE.port, **CHOICE.webhooks)
 DEBUG = CHOICE.debug
 # Install only the apps that a worker needs, because the tests start dozens of workers.
-INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "webhooks_app"]
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "webhooks_app", *CHOICE.apps]
 ROOT_URLCONF = "tests.e2e.urls"
 
 CELERY_BROKER_URL = CHOICE.broker
 CELERY_BEAT_SCHEDULE = beat_schedule(queue=WEBHOOKS.get("QUEUE_NAME", "webhooks"))
+if CHOICE.prune_check_seconds:
+    CELERY_BEAT_SCHEDULE["webhooks-prune"]["schedule"] = CHOICE.prune_check_seconds
+if "django_celery_beat" in CHOICE.apps:
+    DATABASES["default"] = database(CHOICE.database)
 CELERY_BROKER_TRANSPORT_OPTIONS = CHOICE.transport_options
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
 CELERY_WORKER_HIJACK_ROOT_LOGGER = True

@@ -5,8 +5,10 @@ if it loses the broker while it holds unacknowledged messages.
 """
 
 import socket
+import time
 
 import pytest
+import redis
 
 from scripts.servers.processes import ask
 from tests.e2e.broker import Broker
@@ -133,3 +135,19 @@ def test_redis_restarts_without_data(redis_stage, own_redis):
     assert worker.running
     report = check(stage.receiver.posts, events, endpoints=1)
     assert (report.attempts, report.unrecorded_requests) == (30, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("seconds", "options"), [(60, {}), (8, {"global_keyprefix": "shop:"})])
+def test_wake_ups_do_not_fill_redis_without_a_worker(make_stage, own_redis, seconds, options):
+    stage = make_stage(Broker(own_redis.url, options=options))
+    key = options.get("global_keyprefix", "") + stage.broker.queue
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        stage.emit()
+        time.sleep(0.04)
+    with redis.Redis.from_url(own_redis.url) as client:
+        assert 0 < client.llen(key) <= 100
+        client.delete(key)
+        stage.emit()
+        stage.until(lambda: client.llen(key), "wake-ups are published again")

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Any
+from unittest.mock import Mock
 
 import celery
 import pytest
@@ -252,6 +253,36 @@ def test_ping_raises_only_if_broker_is_unreachable(other_app: celery.Celery, mon
             publisher.ping(0.5)
     monkeypatch.undo()
     publisher.ping(1.0)
+
+
+def test_every_url_of_a_failover_list_is_tried(other_app, monkeypatch):
+    other_app.conf.broker_url = ";".join(f"amqp://127.0.0.1:{port}//" for port in (1, 2, 3))
+    tried = []
+
+    def establish_connection(transport):
+        tried.append(transport.client.port)
+        if transport.client.port != 3:
+            raise ConnectionRefusedError
+        return Mock()
+
+    monkeypatch.setattr("kombu.transport.pyamqp.Transport.establish_connection", establish_connection)
+    publisher.ping(TIMEOUT_SECONDS)
+    celery_queue._connect(other_app)
+    assert tried == [1, 2, 3] * 2
+
+
+@pytest.mark.parametrize("exchange_type", ["direct", "topic"])
+def test_routes_of_the_project_do_not_redirect_messages(other_app, exchange_type):
+    other_app.conf.broker_url = "memory://"
+    route = {"queue": "shop", "exchange": "shop", "routing_key": "shop", "exchange_type": exchange_type}
+    other_app.conf.task_routes = {"*": route}
+    with other_app.connection_for_write() as connection:
+        channel = connection.default_channel
+        channel.queue_purge("webhooks")
+        celery_queue.CeleryQueue().publish(FAN_OUT)
+        for entry in beat_schedule().values():
+            other_app.send_task(entry["task"], **entry["options"])
+        assert channel.queue_purge("webhooks") == 5
 
 
 def test_scheduled_tasks_are_read_from_beat_schedule(other_app: celery.Celery):

@@ -2,12 +2,15 @@
 
 import threading
 
+import pytest
+
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import beat_schedule, tasks
 from webhooks_app.worker import pruning
 
 
-def deploy(*, has_beat=True):
-    """Start a worker, and a beat that does not live long enough to send anything but its first messages."""
+def deploy(*, has_beat=True, entry=None):
+    """Start a worker, and a beat that lives only long enough to send one message for an entry."""
     thread = pruning.PruningThread()
     polled = threading.Event()
     poll = thread._poll
@@ -17,7 +20,12 @@ def deploy(*, has_beat=True):
         polled.set()
 
     if has_beat:
-        thread.notice_beat()
+        options = (entry or beat_schedule()["webhooks-prune"]).get("options", {})
+        tasks.prune.push_request(called_directly=False, headers=options.get("headers"))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(pruning.thread, "present", thread)
+            tasks.prune.run()
+        tasks.prune.pop_request()
     thread._poll = poll_and_report
     thread.wake()
     try:

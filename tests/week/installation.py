@@ -43,7 +43,6 @@ SETTINGS = {
 SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection", "headers")
 PRUNE_INTERVAL = timedelta(hours=1)
 # Workers start a run that beat has missed after this time.
-PRUNE_GRACE_PERIOD = timedelta(minutes=5)
 
 
 class Installation:
@@ -193,13 +192,12 @@ class Installation:
     def run_periodic_work(self):
         """Prune if beat schedules it, and send the notifications, for which workers have their own timer."""
         age = self.clock.now() - self.pruned_at
-        if self.has_beat and Trouble(Kind.DEPLOYMENTS) in self.troubles:  # Beat's own timer never runs out.
-            deploy()
-            if age >= PRUNE_INTERVAL + PRUNE_GRACE_PERIOD:
-                self.pruned_at = self.clock.now()
-        elif self.has_beat and age >= PRUNE_INTERVAL:
+        if self.has_beat and age >= PRUNE_INTERVAL:
             self.pruned_at = self.clock.now()
-            tasks.prune()
+            if Trouble(Kind.DEPLOYMENTS) in self.troubles:
+                deploy()
+            else:
+                tasks.prune()
         self._notify()
 
     def maintain_database(self):

@@ -75,58 +75,39 @@ def test_direct_call_leaves_the_rest_to_workers_within_the_time_limit(monkeypatc
     assert pruning_state.load_state("default").pending_since is not None
 
 
+def count_runs():
+    return pruning_state.load_state("default").request_number
+
+
 @pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("has_run", [False, True])
-@pytest.mark.parametrize("hours", [1, 3])
-def test_pruning_keeps_its_schedule_while_beat_restarts_without_its_file(clock, monkeypatch, hours, has_run):
-    monkeypatch.setitem(app.conf.beat_schedule["webhooks-prune"], "schedule", hours * 3600)
-    if has_run:
-        tasks.prune()
-    deploy()
-    for _ in range(2):
-        make_event(age=timedelta(days=30) - timedelta(hours=hours) - clock.ahead)
-        for _ in range(6 * hours):
-            clock.advance(minutes=10)
-            deploy()
-            assert Event.objects.exists()
-            assert "failed" not in [finding.level for finding in check_pruning()]
-        clock.advance(minutes=10)
+@pytest.mark.parametrize(("minutes", "runs"), [(10, 3), (40, 9), (60, 18), (24 * 60, 18)])
+def test_shipped_entry_prunes_at_most_hourly_however_often_beat_restarts(clock, monkeypatch, minutes, runs):
+    monkeypatch.setitem(app.conf.beat_schedule["webhooks-prune"], "schedule", minutes * 60)
+    for _ in range(18):
         deploy()
+        clock.advance(minutes=minutes, seconds=-1)
+        assert "failed" not in [finding.level for finding in check_pruning()]
+    assert count_runs() == runs
+    clock.advance(minutes=80)
+    assert [finding.level for finding in check_pruning()] == ["failed"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_entry_of_the_project_prunes_each_time():
+    for _ in range(2):
+        make_event(age=timedelta(days=40))
+        deploy(entry={"task": "webhooks_app.prune"})
         assert not Event.objects.exists()
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("obstacle", ["stopped beat", "removed entry", "database scheduler"])
-def test_workers_do_not_prune_against_the_will_of_the_project(clock, monkeypatch, settings, obstacle):
+def test_workers_do_not_prune_without_the_task(clock, monkeypatch):
+    monkeypatch.delitem(app.conf.beat_schedule, "webhooks-tick")
     tasks.prune()
     make_event(age=timedelta(days=40))
-    if obstacle == "removed entry":
-        monkeypatch.delitem(app.conf.beat_schedule, "webhooks-prune")
-    elif obstacle == "database scheduler":  # Its entry may have been disabled in the admin.
-        settings.CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
     for _ in range(2):
         clock.advance(hours=2)
-        deploy(has_beat=obstacle != "stopped beat")
-    assert Event.objects.exists()
-
-
-@pytest.mark.slow
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("sweep_seconds", [None, 600])
-@pytest.mark.parametrize("expected_hours", [None, 0])
-def test_missed_run_needs_no_other_entry(clock, monkeypatch, settings, sweep_seconds, expected_hours):
-    """Beat never runs long enough to send a message."""
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "PRUNE_EXPECTED_HOURS": expected_hours}
-    if sweep_seconds is None:
-        monkeypatch.delitem(app.conf.beat_schedule, "webhooks-tick")
-    else:
-        monkeypatch.setitem(app.conf.beat_schedule["webhooks-tick"], "schedule", sweep_seconds)
-    make_event(age=timedelta(days=40))
-    for minutes in (0, 55):
-        clock.advance(minutes=minutes)
         deploy(has_beat=False)
-        assert Event.objects.exists()
-    clock.advance(minutes=11)
-    deploy(has_beat=False)
-    assert Event.objects.exists() == (expected_hours == 0)
+    assert Event.objects.exists()
+    assert [finding.level for finding in check_pruning()] == ["failed"]

@@ -17,7 +17,7 @@ from .transactions import atomic_with_client_timeouts
 CHECKPOINT_LOCK = "prune"
 # The `ExpiringLock` of the worker that is pruning.
 CLAIM_LOCK = "prune:claimed_until"
-_TIME_FIELDS = ("pending_since", "progress_at", "failing_since", "due_at", "claimed_until")
+_TIME_FIELDS = ("requested_at", "pending_since", "progress_at", "failing_since", "due_at", "claimed_until")
 _NAMES = [f"prune:{field}" for field in (*_TIME_FIELDS, "request_number")]
 
 
@@ -28,6 +28,7 @@ class PruningState:
     Attributes:
         has_run: Whether any release has ever pruned this database.
         request_number: How many runs have been requested.
+        requested_at: When the last run was requested.
         pending_since: When the run that is not finished yet was requested.
         progress_at: When a run last completed a batch or finished.
         failing_since: When the first error since the last finished run occurred.
@@ -37,6 +38,7 @@ class PruningState:
 
     has_run: bool
     request_number: int
+    requested_at: datetime | None
     pending_since: datetime | None
     progress_at: datetime | None
     failing_since: datetime | None
@@ -58,6 +60,7 @@ def request_run(alias: str) -> None:
     with atomic_with_client_timeouts(alias):
         _select(alias, "request_number").update(value=F("value") + 1)
         _select(alias, "pending_since").filter(value=0).update(value=_to_value(now))
+        _select(alias, "requested_at").update(value=_to_value(now))
 
 
 def record_schedule(alias: str, next_run_in: timedelta | None) -> None:

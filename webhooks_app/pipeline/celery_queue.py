@@ -26,6 +26,8 @@ _EXPIRY_MARGIN_SECONDS = 0.002
 MIN_TASKS_PER_CHILD = 1_000
 # A wake-up message expires after this time, because workers have polled in the meantime.
 MESSAGE_TTL_SECONDS = 60.0
+# Redis keeps expired messages until a worker fetches them, so no wake-up is added to a queue of this length.
+MAX_QUEUED_MESSAGES = 100
 # Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
 _SOCKET_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3}
 _REDIS_TIMEOUTS = {**_SOCKET_TIMEOUTS, "retry_on_timeout": False}
@@ -42,6 +44,7 @@ class CeleryQueue:
 
     def __init__(self) -> None:
         self._producer: Any = None
+        self._queues_with_room: set[str] = set()
 
     def publish(self, task: str) -> None:
         """Send a message to the task's queue. After a failure, the next call reconnects."""
@@ -52,16 +55,23 @@ class CeleryQueue:
         try:
             if self._producer is None:
                 self._producer = current_app.amqp.Producer(_connect(current_app), auto_declare=False)
+            if queue not in self._queues_with_room and _is_full(self._producer.connection, queue):
+                return
             if _is_sent_by_another_process(self._producer.connection, f"{task}:{queue}"):
                 return
             current_app.send_task(
                 task,
-                queue=queue,
+                **get_route(queue),
                 expires=MESSAGE_TTL_SECONDS,
                 ignore_result=True,
                 retry=False,
                 producer=self._producer,
             )
+            # The queue is measured after publishing, so that this does not delay a wake-up.
+            if _is_full(self._producer.connection, queue):
+                self._queues_with_room.discard(queue)
+            else:
+                self._queues_with_room.add(queue)
         except Exception:
             self.close()
             raise
@@ -75,6 +85,11 @@ class CeleryQueue:
                 producer.connection.close()
             except Exception:  # Each transport raises different errors for a broken connection.
                 logger.debug("Could not close the broker connection.", exc_info=True)
+
+
+def get_route(queue: str) -> dict[str, str]:
+    """Return the options that send a message to a queue. They override the project's `task_routes`."""
+    return {"queue": queue, "exchange": "", "routing_key": queue}
 
 
 def load_celery() -> None:
@@ -105,6 +120,17 @@ def _is_sent_by_another_process(connection: Any, key: str) -> bool:
         return False
 
 
+def _is_full(connection: Any, queue: str) -> bool:
+    """Return whether a Redis queue is so long that another wake-up is useless. Workers also poll."""
+    if connection.transport.driver_type != "redis":
+        return False
+    try:
+        # Unlike LLEN, this counts the lists of all priorities.
+        return bool(connection.default_channel.queue_declare(queue).message_count >= MAX_QUEUED_MESSAGES)
+    except connection.channel_errors:
+        return False
+
+
 def _create_connection(app: Any) -> Any:
     options = dict(app.conf.broker_transport_options or {})
     default_connection = app.connection_for_write()
@@ -123,11 +149,17 @@ def _create_connection(app: Any) -> Any:
 def _connect(app: Any) -> Any:
     connection = _create_connection(app)
     if connection.transport_cls in _AMQP_TRANSPORTS:
+        _try_each_url(connection)
         # py-amqp's `read_timeout` option has no effect on TLS connections, so the socket gets the timeout.
         stream = getattr(connection.connect(), "sock", None)
         if stream is not None:
             stream.settimeout(AMQP_TIMEOUT_SECONDS)
     return connection
+
+
+def _try_each_url(connection: Any, timeout: float | None = None) -> None:
+    """Connect to the first broker of a failover list that responds. Each retry uses the next URL."""
+    connection.ensure_connection(max_retries=max(1, len(connection.alt)), timeout=timeout, interval_start=0)
 
 
 def is_eager() -> bool:
@@ -155,7 +187,7 @@ def ping(timeout: float) -> None:
 
     connection = _create_connection(current_app)
     try:
-        connection.ensure_connection(max_retries=1, timeout=timeout, interval_start=0)
+        _try_each_url(connection, timeout)
     finally:
         connection.close()
 
@@ -181,7 +213,7 @@ def get_scheduled_tasks() -> frozenset[str] | None:
     from celery import current_app
 
     conf = current_app.conf
-    if "DatabaseScheduler" in str(conf.beat_scheduler):
+    if conf.beat_scheduler == "django" or "DatabaseScheduler" in str(conf.beat_scheduler):
         return None
     return frozenset(str(entry.get("task")) for entry in (conf.beat_schedule or {}).values())
 

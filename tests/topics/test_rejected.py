@@ -9,7 +9,7 @@ from django.urls import reverse
 
 from tests.support.brokers.reading import OPERATOR, STRUCTURED, event, let_claims_lapse, written
 from tests.support.pipeline.fixtures import clock
-from webhooks_app import remove_tenant
+from webhooks_app import Actor, remove_tenant
 from webhooks_app.actions.retention import erase as erasure
 from webhooks_app.actions.retention import erase_steps
 from webhooks_app.actions.retention.prune import prune
@@ -160,6 +160,60 @@ def test_erased_records_do_not_become_events(tenant_id, expected, is_finished, c
         run_jobs()
     correct(subscription, event_type="order.paid")
     assert written() == expected
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+@pytest.mark.parametrize(
+    ("criteria", "expected"),
+    [
+        ({"subject": "ann"}, [2, 3]),
+        ({"identity_id": "7"}, [2, 3]),
+        ({"owners": [["user", "7"], ["order", "8"]]}, [2, 3]),
+        ({"tenant_id": "acme"}, [3]),
+        ({"tenant_id": "birch", "subject": "ann"}, [0, 1, 2, 3, 4]),
+        ({"event_ids": ["evt_1"]}, [0, 1, 2, 3, 4]),
+    ],
+)
+def test_erasure_spares_the_records_of_other_people(criteria, expected, is_finished, monkeypatch):
+    subscription = subscribe(tenant_attribute="tenantid")
+    ann = {"tenantid": "acme", "subject": "ann", "identityid": "7", "ownerkind": "user", "ownerid": "7"}
+    bob = {**ann, "subject": "bob", "identityid": "8", "ownerid": "8"}
+    records = [
+        binary(0, **ann),
+        Record("1", event(1, **ann), STRUCTURED),
+        binary(2, **bob),
+        Record("3", event(3, **{**bob, "tenantid": "birch"}), STRUCTURED),
+        binary(4, tenantid="acme"),
+    ]
+    with monkeypatch.context() as patch:
+        patch.setattr("webhooks_app.topics.store.convert_record", None)
+        receive(records)
+    erasure.erase(OPERATOR, **criteria)
+    if is_finished:
+        run_jobs()
+        erased = RefusedRecord.objects.filter(envelope=None)
+        assert set(erased.values_list("subject", "identity_id", "owner_id")) <= {(None, None, None)}
+    correct(subscription, event_type="order.paid")
+    assert written() == expected
+
+
+def test_customer_erases_only_records_that_are_known_to_be_its_own():
+    subscribe(tenant_attribute="tenantid")
+    receive([binary(0, tenantid="acme", type=""), binary(1)])
+    erasure.erase(Actor("key", "1", "tenant", "acme", permissions={"events:erase"}), subject="ann")
+    run_jobs()
+    assert RefusedRecord.objects.get(envelope=None).tenant_id == "acme"
+    assert RefusedRecord.objects.get(envelope__isnull=False).tenant_id is None
+
+
+def test_labels_that_no_event_could_have_are_unknown():
+    subscribe(tenant_attribute="tenantid")
+    odd = {"tenantid": ["a"], "subject": "a\x00", "identityid": "x" * 129, "ownerkind": "user"}
+    receive([Record("1", event(1, **odd), STRUCTURED), plain(2, subject="Hello")])
+    labels = RefusedRecord.objects.values_list(
+        "tenant_id", "subject", "identity_id", "owner_kind", "owner_id"
+    )
+    assert list(labels) == [(None,) * 5] * 2
 
 
 def test_removing_a_tenant_erases_bodies_and_attributes():

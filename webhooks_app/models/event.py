@@ -109,6 +109,12 @@ class Event(models.Model):
                 name="webhooks_event_owner_suffix",
                 condition=Q(IsNull(NumberSuffix("owner_id"), False)),
             ),
+            # An erasure uses this index.
+            models.Index(
+                fields=["identity_id", "tenant_id"],
+                name="webhooks_event_by_identity",
+                condition=Q(identity_id__isnull=False),
+            ),
             models.Index(
                 fields=["replay_of"], name="webhooks_event_copies", condition=Q(replay_of__isnull=False)
             ),

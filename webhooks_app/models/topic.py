@@ -93,6 +93,13 @@ class RefusedRecord(models.Model):
     body = models.BinaryField()
     # The record's ID, content type and attributes as JSON text. None unless the record is kept whole.
     envelope = models.TextField(null=True)
+    # Whom the record is about, so that the erasure of someone else spares it. Each is None if the record's
+    # attributes do not say, or if it was not recorded.
+    tenant_id = models.CharField(max_length=128, null=True)
+    identity_id = models.CharField(max_length=128, null=True)
+    subject = models.CharField(max_length=256, null=True)
+    owner_kind = models.CharField(max_length=64, null=True)
+    owner_id = models.CharField(max_length=128, null=True)
     size = models.PositiveIntegerField(help_text="The size of the full body in bytes.")
     refused_at = models.DateTimeField()
 

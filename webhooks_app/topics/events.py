@@ -22,9 +22,10 @@ from ..core.validation import InvalidValue
 from ..db.tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from ..event_types import get_event_type
 from ..events import prepare_many
+from ..exceptions import InvalidEvent
 from ..models import TopicSubscription
 from ..pipeline.emitting.emit import Draft
-from ..pipeline.emitting.validation import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH
+from ..pipeline.emitting.validation import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, clean_reference
 from .base import Record
 
 # An event's retention period normally starts at the record's own time. If the record is so old that less than
@@ -111,6 +112,44 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
         "environment": subscription.environment,
     }
     return TopicEvent(arguments, data.attributes)
+
+
+def read_labels(subscription: TopicSubscription, record: Record) -> dict[str, str | None]:
+    """Return whom an invalid record is about, as its event would store it. Unknown values are None."""
+    attributes = record.attributes
+    if not attributes or relay.get_media_type(record.media_type) == STRUCTURED:
+        attributes = _read_structured_attributes(record)
+    tenant_name = subscription.tenant_attribute
+    subject = attributes.get("subject")
+    owner_kind = _read_label("owner kind", attributes.get("ownerkind"))
+    owner_id = _read_label("owner id", attributes.get("ownerid"))
+    return {
+        "tenant_id": tenant_name and _read_label("tenant", attributes.get(tenant_name)),
+        "identity_id": _read_label("identity", attributes.get("identityid")),
+        "subject": _read_label(
+            "subject", subject[:MAX_SUBJECT_LENGTH] if isinstance(subject, str) else subject
+        ),
+        "owner_kind": owner_id and owner_kind,
+        "owner_id": owner_kind and owner_id,
+    }
+
+
+def _read_structured_attributes(record: Record) -> Mapping[str, Any]:
+    if record.fault or len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
+        return {}
+    try:
+        event = loads(record.body)
+    except InvalidValue:
+        return {}
+    # In plain data, a key such as `subject` has another meaning.
+    return event if isinstance(event, dict) and "specversion" in event else {}
+
+
+def _read_label(name: str, value: object) -> str | None:
+    try:
+        return clean_reference(name, value)
+    except InvalidEvent:
+        return None
 
 
 def _is_unlabeled_cloudevent(subscription: TopicSubscription, value: object) -> bool:

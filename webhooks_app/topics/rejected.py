@@ -19,7 +19,7 @@ from django.db import transaction
 from django.db.models import F, QuerySet
 from django.db.models.functions import Length
 
-from ..actions.retention.erase_rejected import exclude_awaiting_erasure
+from ..actions.retention.erase_rejected import ERASED_VALUES, exclude_awaiting_erasure
 from ..conf import current
 from ..core.errors.topics import RejectionCode
 from ..core.events.envelope import max_input_bytes
@@ -29,6 +29,7 @@ from ..models import RefusedRecord, TopicSubscription
 from ..pipeline.emitting import quotas
 from ..pipeline.statistics.totals import REJECTED_RECORDS, add_to_total
 from .base import MAX_BATCH_RECORDS, TARGET_TRANSACTION_BYTES, Record, build_record_id
+from .events import read_labels
 
 logger = logging.getLogger("webhooks_app.topics")
 
@@ -88,6 +89,7 @@ def _build_row(
         envelope=None if is_too_large or is_placeholder else _dump_envelope(record),
         size=len(record.body),
         refused_at=now,
+        **read_labels(subscription, record),
     )
 
 
@@ -137,8 +139,8 @@ def _fit_into_quota(
         text = f"records that exceeded the storage quota: {len(excess):,}; the first: {summary.reason}"
         summary.reason = text[:MAX_REASON_LENGTH]
         summary.code = RejectionCode.OVER_QUOTA
-        summary.body = b""
-        summary.envelope = None
+        for name, value in ERASED_VALUES.items():
+            setattr(summary, name, value)
         fitting.append(summary)
     return fitting
 
@@ -180,20 +182,22 @@ def lock_kept(alias: str, subscription: TopicSubscription, records: Sequence[Kep
     return [record for record in records if record.key in keys]
 
 
-def settle_kept(alias: str, records: Sequence[KeptRecord], rejected: Mapping[int, Reason]) -> None:
-    """Delete the rows of retried records, but only update the reasons of those whose indexes are rejected."""
-    keys_by_reason: dict[Reason | None, list[int]] = {}
-    for index, record in enumerate(records):
-        keys_by_reason.setdefault(rejected.get(index), []).append(record.key)
-    for reason, keys in keys_by_reason.items():
-        rows = RefusedRecord.objects.using(alias).filter(pk__in=keys)
-        if reason is None:
-            rows.delete()
-        else:
-            rows.update(reason=reason.format_text(), code=reason.code)
+def settle_kept(
+    alias: str, subscription: TopicSubscription, records: Sequence[KeptRecord], rejected: Mapping[int, Reason]
+) -> None:
+    """Delete the rows of retried records, but update those whose indexes are rejected."""
+    rows = RefusedRecord.objects.using(alias)
+    rows.filter(pk__in=[record.key for index, record in enumerate(records) if index not in rejected]).delete()
+    keys_by_outcome: dict[tuple[Reason, str | None], list[int]] = {}
+    for index, reason in rejected.items():
+        # The subscription may now take the tenant from another attribute.
+        tenant_id = read_labels(subscription, records[index])["tenant_id"]
+        keys_by_outcome.setdefault((reason, tenant_id), []).append(records[index].key)
+    for (reason, tenant_id), keys in keys_by_outcome.items():
+        rows.filter(pk__in=keys).update(reason=reason.format_text(), code=reason.code, tenant_id=tenant_id)
 
 
 def _select_whole(alias: str, subscription: TopicSubscription) -> QuerySet[RefusedRecord]:
     rows = RefusedRecord.objects.using(alias).filter(subscription=subscription, envelope__isnull=False)
     # A body can have been cleared without its envelope.
-    return exclude_awaiting_erasure(rows.filter(size=Length("body")), subscription.tenant_id)
+    return exclude_awaiting_erasure(rows.filter(size=Length("body")))

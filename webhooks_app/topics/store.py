@@ -95,7 +95,7 @@ def _write_kept(
         if records := lock_kept(alias, subscription, records):
             events = _convert_records(subscription, records, rejected)
             _emit_records(alias, row, records, events=events, rejected=rejected)
-            settle_kept(alias, records, rejected)
+            settle_kept(alias, subscription, records, rejected)
             row.refused -= len(records) - len(rejected)
     return rejected
 

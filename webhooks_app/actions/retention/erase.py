@@ -132,6 +132,8 @@ def check_request(actor: Actor, arguments: Mapping[str, Any]) -> Criteria:
     criteria = clean_criteria(arguments)
     if actor.environment is not None:
         criteria["environment"] = actor.environment
+    if actor.scope != "platform":
+        criteria["scope"] = actor.scope
     if actor.scope == "tenant":
         is_in_scope = criteria.setdefault("tenant_id", actor.scope_id) == actor.scope_id
     elif actor.scope == "partner":

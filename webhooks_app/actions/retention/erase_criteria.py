@@ -7,9 +7,11 @@
 | `owners` | Its owner is one of these `[kind, ID]` pairs. |
 | `event_ids` | It has one of these IDs, or shares its payload with such an event through a replay. |
 | `environment`, `partner_id` | It has this value. These only limit an erasure to its caller's scope. |
+
+`scope` is also set if the caller is a tenant or a partner, who may erase only what is known to be theirs.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from django.db import connections
@@ -21,6 +23,7 @@ from ...core.validation import InvalidValue
 from ...db.channels import has_any_channel
 from ...db.keyset import InArray
 from ...db.transactions import open_cursor
+from ...exceptions import InvalidRequest
 from ...models import Event
 from ...models.search_key import SearchKey, match_exactly
 from ..endpoints.fields import ENVIRONMENTS, ErrorCollector, clean_text
@@ -33,7 +36,7 @@ MAX_OWNER_ID_LENGTH: Final = 128
 MAX_OWNERS: Final = 10_000
 MAX_EVENT_IDS: Final = 1_000
 SELECTORS: Final = (*MAX_LENGTHS, "owners", "event_ids")
-CRITERIA: Final = (*SELECTORS, "environment", "partner_id")
+CRITERIA: Final = (*SELECTORS, "environment", "partner_id", "scope")
 # An index finds the events that meet one of these criteria.
 _INDEXED: Final = ("event_ids", "owners", "subject", "identity_id")
 
@@ -60,6 +63,14 @@ def clean_criteria(arguments: Mapping[str, Any]) -> dict[str, Any]:
         errors.add("tenant_id", "give a tenant, an owner, an event ID, an identity, a subject or a channel")
     errors.raise_if_any()
     return criteria
+
+
+def parse_owners(texts: Iterable[str]) -> list[list[str]]:
+    """Return the kind and the ID in each text such as "order/42", or raise InvalidRequest."""
+    owners = [text.split("/", 1) for text in texts]
+    if not all(len(owner) == 2 and all(owner) for owner in owners):
+        raise InvalidRequest([("owners", "must have a kind and an ID, such as order/42")])
+    return owners
 
 
 def _validate_criterion(name: str, value: Any) -> None:

@@ -64,7 +64,7 @@ def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime
         data=values["data"],
         schema_class=get_schema_class(values["data"]),
         tenant_id=(tenant_id := clean_tenant(values.get("tenant"))),
-        identity_id=_clean_reference("identity", values.get("identity")),
+        identity_id=clean_reference("identity", values.get("identity")),
         owner=_clean_owner(owner),
         owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
         subject=_clean_subject(values.get("subject")),
@@ -97,14 +97,14 @@ def _clean_type(value: object) -> str:
 
 def clean_tenant(value: object) -> str | None:
     """Return the ID that events store for the `tenant` argument."""
-    return _clean_reference("tenant", value)
+    return clean_reference("tenant", value)
 
 
 def _clean_subject(value: object) -> str | None:
-    return _clean_reference("subject", str(value) if isinstance(value, Promise) else value)
+    return clean_reference("subject", str(value) if isinstance(value, Promise) else value)
 
 
-def _clean_reference(name: str, value: object) -> str | None:
+def clean_reference(name: str, value: object) -> str | None:
     """Convert a string, a number, a UUID or a saved model instance to a validated ID string."""
     if value is None:
         return None
@@ -178,7 +178,7 @@ def _clean_owner(value: object) -> tuple[str, str] | None:
         return str((value._meta.concrete_model or value)._meta.model_name), _get_saved_pk("owner", value)
     if not isinstance(value, tuple | list) or len(value) != 2:
         raise InvalidEvent("owner", "must be a pair (kind, id) or a saved model instance")
-    kind, owner_id = _clean_reference("owner kind", value[0]), _clean_reference("owner id", value[1])
+    kind, owner_id = clean_reference("owner kind", value[0]), clean_reference("owner id", value[1])
     if kind is None or owner_id is None:
         raise InvalidEvent("owner", "must be a pair (kind, id) in which neither value is None")
     return kind, owner_id

@@ -24,6 +24,7 @@ __all__ = [
     "emit_many",
     "emit_model_events",
     "endpoints",
+    "erase_events",
     "event_type",
     "has_subscribers",
     "list_outcomes",
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from .connect.suppression import suppress_model_events
     from .core.secrets.references import SecretReference
     from .endpoints import create_endpoint
+    from .erasure import erase_events
     from .event_types import event_type
     from .events import EventRef, aemit, aemit_many, cancel_event, emit, emit_many
     from .outcomes import list_outcomes
@@ -74,6 +76,7 @@ _MODULE_BY_NAME = {
     "emit": "events",
     "emit_many": "events",
     "emit_model_events": "connect.bulk",
+    "erase_events": "erasure",
     "event_type": "event_types",
     "has_subscribers": "subscribers",
     "list_outcomes": "outcomes",

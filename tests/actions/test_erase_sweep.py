@@ -8,19 +8,19 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from django.db import connections, transaction
+from django.db import transaction
 from django.urls import include, path
 from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, make_endpoint
-from tests.support.actions.erasing import gone_on
+from tests.support.actions.erasing import find_in_databases, gone_on
 from tests.support.api import rows
 from tests.support.api.client import Api
 from tests.support.api.every import ALL, HOSTS
 from tests.support.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
 from tests.support.pipeline.receiver import Receiver, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app.actions.access.actor import PERMISSIONS
+from webhooks_app.actions.access.actor import EVENTS_ERASE, PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
@@ -42,24 +42,6 @@ pytestmark = [committed_in_both, pytest.mark.pg]
 ALIASES = ("default", "second")
 PAYLOAD, OTHERS = "very-personal-7f3a", "somebody-elses-7f3a"
 DAY = timedelta(days=1)
-
-
-def find_in_databases(marker: str) -> set[str]:
-    """Return where the text is, as alias.table.column, in all tables of all databases."""
-    found = set()
-    for alias in ALIASES:
-        for table in connections[alias].introspection.table_names():
-            with connections[alias].cursor() as cursor:
-                cursor.execute(f'SELECT * FROM "{table}"')
-                names = [column.name for column in cursor.description]
-                for row in cursor.fetchall():
-                    cells = zip(names, row, strict=True)
-                    found |= {f"{alias}.{table}.{name}" for name, cell in cells if marker in text_of(cell)}
-    return found
-
-
-def text_of(cell: Any) -> str:
-    return bytes(cell).decode(errors="replace") if isinstance(cell, bytes | memoryview) else str(cell)
 
 
 class Echoing(Receiver):
@@ -203,7 +185,7 @@ def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[...,
     network(PULL_ENDPOINTS=True, TOPIC_SOURCES=["redis"], STATIC_HOSTS=HOSTS, ALLOW_NETWORKS=["127.0.0.0/8"])
     network(PULL_ACK_SECONDS=5)  # The erasure waits for the events that were pulled.
     pull = create_pull(["*"], tenant="acme").endpoint
-    api = Api(create_api_key(OPERATOR, scope="platform", permissions=PERMISSIONS).key)
+    api = Api(create_api_key(OPERATOR, scope="platform", permissions=[*PERMISSIONS, EVENTS_ERASE]).key)
     event = {"type": "order.paid", "data": {"text": PAYLOAD}, "tenant_id": "acme", "identity_id": "ann"}
     emitted(2)
     inline.fan_out()

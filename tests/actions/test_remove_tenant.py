@@ -183,4 +183,5 @@ def test_command_counts_first_and_then_removes():
     assert result.out.endswith("2 webhooks deleted\n2 payloads removed\n")
     assert count_remains("acme") == NOTHING
     assert run("webhooks_remove_tenant", "acme", "--yes").code == 0
+    assert "nothing to remove" in run("webhooks_remove_tenant", "Acme").out
     assert "tenant" in run("webhooks_remove_tenant", "", "--yes").fault

@@ -3,13 +3,13 @@
 import pytest
 from django.urls import reverse
 
-from tests.support.actions.builders import make_endpoint
+from tests.support.actions.builders import make_endpoint, make_event
 from webhooks_app.models import AuditEntry, Endpoint, Job, Tenant
 
 pytestmark = pytest.mark.django_db
 
 PERMISSIONS = {"delete_tenant", "delete_apikey", "change_endpoint", "delete_endpoint", "delete_event"}
-CONFIRMED = {"tenant": "acme", "repeated": "acme"}
+CONFIRMED = {"tenant": "acme", "repeated": "acme", "confirmed": "yes"}
 
 
 def url(name):
@@ -29,6 +29,17 @@ def test_action_asks_for_confirmation(boss):
     assert response.url == reverse("admin:webhooks_app_job_change", args=[Job.objects.get().pk])
     assert Endpoint.objects.get().deleted_at is not None
     assert AuditEntry.objects.get(action="tenant.removal_begun").actor_kind == "staff"
+
+
+def test_counts_come_first(boss):
+    make_endpoint(), make_event(), make_event()
+    page = boss.post(url("remove"), {"tenant": "acme", "repeated": "acme"}).text
+    assert "Endpoints to delete: 1. Payloads to erase: 2." in page
+    assert 'value="Remove"' in page
+    page = boss.post(url("remove"), {"tenant": "Acme", "repeated": "Acme"}).text
+    assert "This tenant has nothing to remove." in page
+    assert 'value="Remove"' not in page
+    assert (Endpoint.objects.get().deleted_at, Job.objects.count()) == (None, 0)
 
 
 @pytest.mark.parametrize("missing", [None, *sorted(PERMISSIONS)])

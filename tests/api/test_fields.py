@@ -79,6 +79,7 @@ BODIES: dict[str, tuple[str, str, dict[str, Any]]] = {
     "PatchedSubscriptionUpdate": ("PATCH", "/subscriptions/{id}", SUBSCRIPTION),
     "TrustPolicyRequest": ("POST", "/aws-trust-policy", {"tenant_id": "a"}),
     "BroadcastCreate": ("POST", "/broadcasts", {"type": "terms.updated", "data": {}}),
+    "ErasureCreate": ("POST", "/erasures", {"owners": [{"kind": "order", "id": "7"}], "event_ids": ["a"]}),
     "EventBatch": ("POST", "/events/batch", {"events": [EVENT]}),
     "FilterPreviewRequest": ("POST", "/webhooks/{id}/preview-filter", {"events": ["order.*"]}),
     "MatchRequest": (

@@ -12,6 +12,7 @@ from django.urls import reverse
 from tests.support.api import rows
 from tests.support.api.client import Api
 from tests.support.api.every import ALL, HOSTS, Call, call_nobody, ids_of, operations
+from tests.support.api.fixtures import EVERY_PERMISSION
 from webhooks_app.actions.access.actor import (
     PERMISSIONS,
     VIEW_PERMISSIONS,
@@ -34,6 +35,7 @@ NEEDS = {
     "createEvent": {"add_event"},
     "createEvents": {"add_event"},
     "createBroadcast": {"add_event"},
+    "createErasure": {"delete_event"},
     "cancelEvent": {"add_event"},
     "listEvents": {"view_event"},
     "getEvent": {"view_event"},
@@ -147,13 +149,13 @@ def test_all_operations_are_covered() -> None:
 
 def test_creating_key_requires_permissions_of_its_operations() -> None:
     """To create a key, a staff user needs the permissions of every operation that the key allows."""
-    requested: dict[str, set[str]] = {name: set() for name in PERMISSIONS}
+    requested: dict[str, set[str]] = {name: set() for name in EVERY_PERMISSION}
     for _, _, operation in operations():
         requested[operation.permission] |= set(operation.staff_permissions)
     for name in (WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE):
         requested[name] |= requested[WEBHOOKS_READ]
     requested[WEBHOOKS_MANAGE] |= requested[WEBHOOKS_REPLAY] | requested[WEBHOOKS_SECRETS]
-    assert {name: set(get_django_permissions(name)) for name in PERMISSIONS} == requested
+    assert {name: set(get_django_permissions(name)) for name in EVERY_PERMISSION} == requested
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ def test_invalid_arguments_and_failed_job():
     for flags in ([], ["--yes"]):
         assert (
             run(COMMAND, *flags).fault
-            == "Specify at least one of --tenant, --identity, --subject and --channel."
+            == "Specify at least one of --tenant, --owner, --event, --identity, --subject and --channel."
         )
     assert "--tenant must have 1 to 128 characters" in run(COMMAND, "--tenant", "x" * 129).fault
     make_event()
@@ -52,3 +52,11 @@ def test_invalid_arguments_and_failed_job():
     result = run(COMMAND, "--tenant", "acme", "--yes")
     assert (result.code, result.out) == (1, "")
     assert "failed: outbox_unreachable: gone (ConnectionDoesNotExist); make these DATABASES" in result.fault
+
+
+def test_owners_and_event_ids():
+    events = [make_event(owner_kind="order", owner_id=f"a/{number}") for number in range(4)]
+    assert run(COMMAND, "--owner", "order/a/0", "--owner", "order/a/1", "--yes").out == "2 payloads removed\n"
+    assert run(COMMAND, "--event", events[2].public_id, "--yes").out == "1 payloads removed\n"
+    assert OutboxEntry.objects.get().event_id == events[3].public_id
+    assert "--owner must have a kind and an ID" in run(COMMAND, "--owner", "42").fault

@@ -1,11 +1,15 @@
 """The pages on personal data show the payloads that the app sends."""
 
 import pytest
+from django.apps import apps
+from django.contrib.auth.models import User
+from django.db import connection, transaction
 
 from tests.support.manual import read_payloads
 from tests.support.pipeline.factories import EndpointFactory, emit_for
-from webhooks_app import endpoints, event_type, event_types
+from webhooks_app import endpoints, erase_events, event_type, event_types
 from webhooks_app.exceptions import InvalidRequest
+from webhooks_app.models import Job, OutboxEntry
 
 pytestmark = pytest.mark.django_db(transaction=True)
 PAGE = "howto/personal-data.md"
@@ -108,3 +112,51 @@ def test_deletion_is_announced_while_no_worker_runs(run_example, customer, deliv
     emit_for(account_id)
     example.delete_account(customer)
     assert deliver() == [("account.deleted", {"account_id": account_id})]
+
+
+@pytest.fixture
+def guide(run_example, settings):
+    """Install and connect the guide's models, and return their module."""
+    settings.INSTALLED_APPS = [*settings.INSTALLED_APPS, "shop"]
+    models = run_example("howto/integrate.md", "class Membership")
+    tables = (models.Account, models.Membership, models.Order)
+    with connection.schema_editor() as editor:
+        for model in tables:
+            editor.create_model(model)
+    run_example("howto/integrate.md", "class OrderSerializer")
+    yield models
+    with connection.schema_editor() as editor:
+        for model in reversed(tables):
+            editor.delete_model(model)
+    del apps.all_models["shop"]
+    del User.membership_set
+    apps.clear_cache()
+
+
+def test_buyer_is_forgotten(guide, run_example, deliver):
+    mark_paid = run_example("howto/integrate.md", "def mark_paid").mark_paid
+    forget_buyer = run_example(PAGE, "def forget_buyer").forget_buyer
+    account = guide.Account.objects.create(name="Acme")
+    EndpointFactory(tenant_id=str(account.pk), events=["order.*"])
+    first, second, other = (account.order_set.create(total=total) for total in ("11.11", "22.22", "33.33"))
+    assert len(deliver()) == 3
+    for order in (first, other):
+        mark_paid(order)
+
+    forget_buyer(account, [first.pk, second.pk])
+
+    assert {data["id"] for _, data in deliver()} == {other.pk}
+    assert set(OutboxEntry.objects.values_list("owner_id", flat=True)) == {str(other.pk)}
+    assert Job.objects.values_list("state", "total", "done").get() == ("succeeded", 6, 6)
+
+
+def test_deleted_instances_are_erased(guide, deliver):
+    account = guide.Account.objects.create(name="Acme")
+    deleted, cascaded = (account.order_set.create(total=1) for _ in range(2))
+    other = guide.Account.objects.create(name="Birch").order_set.create(total=1)
+    with transaction.atomic():
+        deleted.delete()
+        account.delete()
+        erase_events(owner=[deleted, cascaded], tenant=account)
+    deliver()
+    assert set(OutboxEntry.objects.values_list("owner_id", flat=True)) == {str(other.pk)}

@@ -11,7 +11,13 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 
-from ..actions.access.actor import PERMISSIONS, Actor, find_missing_permissions, get_django_permissions
+from ..actions.access.actor import (
+    EVENTS_ERASE,
+    PERMISSIONS,
+    Actor,
+    find_missing_permissions,
+    get_django_permissions,
+)
 from ..actions.access.api_keys import LINK_PREFIX, create_api_key, revoke_api_key
 from ..core.ids import parse_id
 from ..exceptions import ActionError
@@ -33,7 +39,8 @@ PERMISSION_DESCRIPTIONS = {
     "webhooks:read": "View endpoints, events, deliveries and the audit log",
     "webhooks:replay": "View, test, resend, recover and replay",
     "webhooks:secrets": "View, and rotate secrets",
-    "webhooks:manage": "Everything except sending events",
+    "webhooks:manage": "Everything except sending and erasing events",
+    "events:erase": "Erase payloads, which your own endpoints then no longer receive",
 }
 
 
@@ -78,10 +85,11 @@ class CreateForm(ActionForm):
     def __init__(self, actor: Actor, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         missing_by_permission = {
-            name: find_missing_permissions(actor, get_django_permissions(name)) for name in PERMISSIONS
+            name: find_missing_permissions(actor, get_django_permissions(name))
+            for name in (*PERMISSIONS, EVENTS_ERASE)
         }
         field = self.fields["permissions"]
-        grantable = [name for name in PERMISSIONS if not missing_by_permission[name]]
+        grantable = [name for name, missing in missing_by_permission.items() if not missing]
         field.choices = [(name, describe_permission(name)) for name in grantable]  # type: ignore[attr-defined]
         unavailable = [
             f"{name} needs {', '.join(names)}" for name, names in missing_by_permission.items() if names

@@ -40,6 +40,7 @@ from .base import (
 )
 from .columns import text_column, time_column
 from .confirmations import IrreversibleAction, confirm_and_run
+from .erasure import handle_erasure_page, may_erase
 from .matching_events import build_matching_events
 from .outcomes import build_outcome_table, may_view_outcomes, summarize_events
 from .pages import Action, handle_action_page, render
@@ -156,14 +157,21 @@ class EventAdmin(ReadOnlyAdmin):
         return super().render_change_form(request, context, *args, **kwargs)
 
     def get_urls(self) -> list[URLPattern]:
-        """Add the page of an event that is still in an outbox, and the page that sends one event."""
+        """Add the page of an event that is still in an outbox, and those that send and erase events."""
         view = self.admin_site.admin_view(self.waiting_view)
         send_view = self.admin_site.admin_view(self.send_view)
+        erase_view = self.admin_site.admin_view(partial(handle_erasure_page, self))
         return [
+            path("erase/", erase_view, name="webhooks_app_event_erase"),
             path("waiting/<slug:event_id>/", view, name="webhooks_app_event_waiting"),
             path("<int:object_id>/send/<int:endpoint_id>/", send_view, name="webhooks_app_event_send"),
             *super().get_urls(),
         ]
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
+        """Show the list, with a link to the erasure page."""
+        context = {"may_erase": may_erase(self.admin_site, request), **(extra_context or {})}
+        return super().changelist_view(request, context)
 
     def waiting_view(self, request: HttpRequest, event_id: str) -> HttpResponse:
         """Show the outcomes of an event in an outbox, or open its own page if it has been fanned out."""

@@ -53,6 +53,14 @@ class Preset:
     is_primary: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """What an action will affect, and whether the user can confirm it."""
+
+    text: str
+    can_run: bool = True
+
+
 class NewToken(str):
     """A pull endpoint's new token, which is shown once."""
 
@@ -66,8 +74,8 @@ class Action:
     Attributes:
         run: Called with the actor, the object and the form's cleaned data. Returns a success message, a job,
             an attempt, new keys or a new token.
-        count: Called like `run`, and returns the number of matching deliveries. If it is set, the page shows
-            that number and asks for confirmation before it calls `run`.
+        count: Called like `run`, and returns the number of matching deliveries or a summary. If it is set,
+            the page shows that and asks for confirmation before it calls `run`.
         presets: Returns one-click choices to show above the form.
         note: Returns a sentence about the object's state to show below the text, or an empty string.
         redirects_to_overview: Whether to redirect to the overview instead of the object afterwards.
@@ -81,7 +89,7 @@ class Action:
     button: str
     run: Callable[[Actor, Any, dict[str, Any]], str | Job | Attempt | NewKeys]
     form: type[forms.Form] = forms.Form
-    count: Callable[[Actor, Any, dict[str, Any]], int] | None = None
+    count: Callable[[Actor, Any, dict[str, Any]], int | Summary] | None = None
     presets: Callable[[Actor, Any], list[Preset]] | None = None
     note: Callable[[Any], str] | None = None
     redirects_to_overview: bool = False
@@ -132,9 +140,9 @@ def handle_action_page(
         actor, values = staff_actor(request), form.cleaned_data
         try:
             if action.count and CONFIRMATION_FIELD not in request.POST:
-                total = action.count(actor, obj, values)
-                text = _describe_selection(total)
-                button, is_counted = action.button if total else "", True
+                summary = _summarize(action.count(actor, obj, values))
+                text = summary.text
+                button, is_counted = action.button if summary.can_run else "", True
             else:
                 with submit_once(request):
                     result = action.run(actor, obj, values)
@@ -188,6 +196,10 @@ def _report_result(
     else:
         messages.success(request, result)
     return None
+
+
+def _summarize(count: int | Summary) -> Summary:
+    return count if isinstance(count, Summary) else Summary(_describe_selection(count), can_run=bool(count))
 
 
 def _describe_selection(total: int) -> str:

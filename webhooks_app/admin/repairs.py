@@ -167,6 +167,11 @@ def may_repair(site: AdminSite, request: HttpRequest, form_class: type[RepairFor
         require_all_customers(staff_actor(request), form_class.permission)
     except exceptions.PermissionDenied:
         return False
+    return sees_all_customers(site, request)
+
+
+def sees_all_customers(site: AdminSite, request: HttpRequest) -> bool:
+    """Return False if the project's admin hides any endpoint from the user."""
     if getattr(request.user, "is_superuser", False) or not site.is_registered(Endpoint):
         return True
     shown = site.get_model_admin(Endpoint).get_queryset(request).filter(pk=OuterRef("pk"))

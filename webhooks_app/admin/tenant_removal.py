@@ -6,15 +6,22 @@ from django import forms
 
 from ..actions.access.actor import Actor
 from ..models import Job
-from ..tenants import remove_tenant
+from ..tenants import preview_removal, remove_tenant
 from .forms import TenantInput
-from .pages import Action
+from .pages import Action, Summary
 
 # A removal does what each of these permissions allows.
 REMOVAL_PERMISSIONS = tuple(
     f"webhooks_app.{name}"
     for name in ("delete_tenant", "delete_apikey", "change_endpoint", "delete_endpoint", "delete_event")
 )
+_LABELS = {
+    "api_keys": "API keys to revoke",
+    "portal_links": "Portal links to revoke",
+    "topic_subscriptions": "Topic subscriptions to pause",
+    "endpoints": "Endpoints to delete",
+    "payloads": "Payloads to erase",
+}
 
 
 class RemovalForm(forms.Form):
@@ -31,6 +38,15 @@ class RemovalForm(forms.Form):
         return repeated
 
 
+def _count(actor: Actor, _: None, values: dict[str, Any]) -> Summary:
+    counts = preview_removal(values["tenant"], actor=actor)
+    if not any(counts.values()):
+        text = "This tenant has nothing to remove. Check its ID, which is case-sensitive."
+        return Summary(text, can_run=False)
+    found = " ".join(f"{label}: {counts[name]:,}." for name, label in _LABELS.items())
+    return Summary(f"{found} You cannot undo this.")
+
+
 def _remove(actor: Actor, _: None, values: dict[str, Any]) -> Job:
     return remove_tenant(values["tenant"], actor=actor).job
 
@@ -41,5 +57,6 @@ REMOVE = Action(
     "endpoints and erases its payloads. You cannot undo this.",
     button="Remove",
     run=_remove,
+    count=_count,
     form=RemovalForm,
 )

@@ -25,6 +25,7 @@ REQUESTS: Final[Mapping[str, Any]] = {
     "EventCreate": {**_EVENT, "owner": {"kind": "order", "id": "7"}, "event_id": "order-7-paid"},
     "EventBatch": {"events": [_EVENT, {"type": "order.sent", "data": {"order_id": 7}}]},
     "BroadcastCreate": {"type": "terms.updated", "data": {"version": 7}, "event_id": "terms-7"},
+    "ErasureCreate": {"owners": [{"kind": "order", "id": "7"}], "confirm": False},
     "CloudEvent": _CLOUDEVENT,
     "WebhookCreate": {**_WEBHOOK, "description": "Orders", "policy": "standard"},
     "PatchedWebhookUpdate": {"events": ["order.paid"], "enabled": True},

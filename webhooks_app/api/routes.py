@@ -16,6 +16,7 @@ ROUTES_BY_NAME: Final = {
     "event-evidence": "v1/events/<str:id>/evidence",
     "event-outcomes": "v1/events/<str:id>/outcomes",
     "broadcast-list": "v1/broadcasts",
+    "erasure-list": "v1/erasures",
     "event-type-list": "v1/event-types",
     "webhook-list": "v1/webhooks",
     "webhook-list-health": "v1/webhooks/health",

@@ -14,6 +14,7 @@ from .views.broadcasts import BroadcastViewSet
 from .views.catalog import AsyncApi, EventCatalog, EventDataSchema
 from .views.deliveries import AttemptViewSet, DeliveryViewSet, JobViewSet, WebhookDeliveryViewSet
 from .views.docs import Docs, DocsScript, OpenApi
+from .views.erasures import ErasureViewSet
 from .views.events import EventTypeViewSet, EventViewSet
 from .views.keys import Jwks, PublicKeys
 from .views.metrics import Metrics
@@ -29,6 +30,7 @@ from .views.webhooks import WebhookViewSet
 router = SimpleRouter()
 router.register("", EventViewSet, "event")
 router.register("", BroadcastViewSet, "broadcast")
+router.register("", ErasureViewSet, "erasure")
 router.register("", EventTypeViewSet, "event-type")
 router.register("", WebhookViewSet, "webhook")
 router.register("", WebhookDeliveryViewSet, "webhook-delivery")

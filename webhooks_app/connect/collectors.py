@@ -5,6 +5,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cache, wraps
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from django.db.models import Model
 
@@ -22,6 +23,8 @@ class _Call:
 
 
 _current: ContextVar[_Call | None] = ContextVar("webhooks_deletion", default=None)
+# The primary key that Django has cleared, for the `_state` of each instance whose `delete()` was called.
+_deleted_pks: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 
 
 @cache
@@ -33,6 +36,8 @@ def install() -> None:
 def _wrap(delete: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(delete)
     def track_and_delete(collector: Any, *args: Any, **kwargs: Any) -> Any:
+        if isinstance(collector.origin, Model):
+            _deleted_pks[collector.origin._state] = collector.origin.pk
         token = _current.set(_Call(collector))
         try:
             return delete(collector, *args, **kwargs)
@@ -40,6 +45,11 @@ def _wrap(delete: Callable[..., Any]) -> Callable[..., Any]:
             _current.reset(token)
 
     return track_and_delete
+
+
+def get_deleted_pk(instance: Model) -> Any:
+    """Return the primary key that an instance had before its deletion, or None if that is not known."""
+    return _deleted_pks.get(instance._state)
 
 
 def take_batch(sender: type[Model], instance: Model) -> list[Model]:

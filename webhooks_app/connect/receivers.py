@@ -23,6 +23,7 @@ from .writes import around_update, before_emit, before_post_save, on_pre_save
 def watch_model(binding: Binding) -> None:
     """Start detecting saves and deletions of the connected model."""
     transactions.install()
+    collectors.install()
     events.before_emit.add(before_emit)
     _listen_to_deletions(get_concrete_model(binding.model), on_pre_delete)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
@@ -50,7 +51,6 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
         if watch.model._meta.auto_created:
             hooks.wrap(watch.model, "delete", around_link_deletion)  # Admin inlines call it.
         else:
-            collectors.install()
             _listen_to_deletions(watch.model, on_related_pre_delete)
 
 

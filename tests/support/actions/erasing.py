@@ -1,7 +1,9 @@
 """Helpers for erasure tests."""
 
 import time
+from typing import Any
 
+from django.db import connections
 from django.utils import timezone
 
 from tests.support.actions.builders import make_event
@@ -55,3 +57,24 @@ def gone_on(job: Job, seconds: float = TIMEOUT_SECONDS) -> Job:
         run_jobs()
         job.refresh_from_db()
     return job
+
+
+def find_markers(markers: list[str]) -> dict[str, set[str]]:
+    """Return where each text is, as alias.table.column, in all tables of all databases."""
+    cells = []
+    for alias in ("default", "second"):
+        for table in connections[alias].introspection.table_names():
+            with connections[alias].cursor() as cursor:
+                cursor.execute(f'SELECT * FROM "{table}"')
+                places = [f"{alias}.{table}.{column[0]}" for column in cursor.description]
+                for row in cursor.fetchall():
+                    cells += zip(places, map(text_of, row), strict=True)
+    return {marker: {place for place, text in cells if marker in text} for marker in markers}
+
+
+def find_in_databases(marker: str) -> set[str]:
+    return find_markers([marker])[marker]
+
+
+def text_of(cell: Any) -> str:
+    return bytes(cell).decode(errors="replace") if isinstance(cell, bytes | memoryview) else str(cell)

@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from tests.support.api.client import Api
-from webhooks_app.actions.access.actor import PERMISSIONS, operator
+from webhooks_app.actions.access.actor import EVENTS_ERASE, PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.models import Partner, Tenant
 
 OPERATOR = operator("command", "tests")
+EVERY_PERMISSION = (*PERMISSIONS, EVENTS_ERASE)
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +34,9 @@ def tenants(db: None) -> None:
 def api(tenants: None) -> Callable[..., Api]:
     """Return a client factory: `api("tenant:a")`, `api("platform", permissions=[...])`."""
 
-    def make(scope: str = "tenant:a", *, permissions: Any = PERMISSIONS, environment: str = "live") -> Api:
+    def make(
+        scope: str = "tenant:a", *, permissions: Any = EVERY_PERMISSION, environment: str = "live"
+    ) -> Api:
         kind, _, scope_id = scope.partition(":")
         new_key = create_api_key(
             OPERATOR,

@@ -1,4 +1,4 @@
-"""`webhooks_erase`: remove the payloads of a tenant, an identity, a subject or a channel."""
+"""`webhooks_erase`: remove the payloads of the events that match some filters."""
 
 from typing import Any
 
@@ -6,6 +6,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from ...actions.access.actor import operator
 from ...actions.retention.erase import count_erasable, erase
+from ...actions.retention.erase_criteria import parse_owners
 from ..base import DatabaseCommand, name_options, run_job
 
 ACTOR = operator("command", "webhooks_erase")
@@ -14,6 +15,8 @@ OPTION_BY_FILTER = {
     "identity_id": "identity",
     "subject": "subject",
     "channel": "channel",
+    "owners": "owner",
+    "event_ids": "event",
 }
 
 
@@ -25,6 +28,15 @@ class Command(DatabaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the filter and confirmation options."""
         parser.add_argument("--tenant", help="Match events with this tenant ID.")
+        parser.add_argument(
+            "--owner",
+            action="append",
+            metavar="KIND/ID",
+            help="Match events with this owner, such as order/42. Repeat it to match any of several.",
+        )
+        parser.add_argument(
+            "--event", action="append", metavar="ID", help="Match the event with this ID. Can be repeated."
+        )
         parser.add_argument("--identity", help="Match events with this identity ID.")
         parser.add_argument("--subject", help="Match events with this subject.")
         parser.add_argument("--channel", help="Match events that have this channel.")
@@ -36,8 +48,12 @@ class Command(DatabaseCommand):
         """Count the matching events, or erase them and wait for the job to finish."""
         filters = {field: options[option] for field, option in OPTION_BY_FILTER.items()}
         if all(value is None for value in filters.values()):
-            raise CommandError("Specify at least one of --tenant, --identity, --subject and --channel.")
+            raise CommandError(
+                "Specify at least one of --tenant, --owner, --event, --identity, --subject and --channel."
+            )
         with name_options(**OPTION_BY_FILTER):
+            if filters["owners"] is not None:
+                filters["owners"] = parse_owners(filters["owners"])
             if not yes:
                 count = count_erasable(ACTOR, **filters)
                 self.stdout.write(f"{count} events have payloads; run again with --yes to erase the payloads")

@@ -9,6 +9,7 @@ from ...tenants import preview_removal, remove_tenant
 from ..base import DatabaseCommand, run_job
 
 ACTOR = operator("command", "webhooks_remove_tenant")
+NOTHING_FOUND = "This tenant has nothing to remove. Check its ID, which is case-sensitive."
 
 
 class Command(DatabaseCommand):
@@ -25,6 +26,9 @@ class Command(DatabaseCommand):
         """Count the tenant's objects, or remove them and wait for the erasure to finish."""
         if not yes:
             counts = preview_removal(tenant, actor=ACTOR)
+            if not any(counts.values()):
+                self.stdout.write(NOTHING_FOUND)
+                return
             found = ", ".join(f"{count} {name}" for name, count in counts.items())
             self.stdout.write(f"found: {found}; run again with --yes to remove them")
             return
@@ -32,4 +36,15 @@ class Command(DatabaseCommand):
         self.stdout.write(f"{removal.api_keys} API keys and {removal.portal_links} portal links revoked")
         self.stdout.write(f"{removal.topic_subscriptions} topic subscriptions paused")
         self.stdout.write(f"{removal.endpoints} webhooks deleted")
-        self.stdout.write(f"{run_job(removal.job).done} payloads removed")
+        payload_count = run_job(removal.job).done
+        self.stdout.write(f"{payload_count} payloads removed")
+        if not any(
+            (
+                payload_count,
+                removal.api_keys,
+                removal.portal_links,
+                removal.topic_subscriptions,
+                removal.endpoints,
+            )
+        ):
+            self.stderr.write(NOTHING_FOUND)

@@ -21,10 +21,11 @@ from ...models import AuditEntry, Endpoint, Job, OutboxEntry
 from ...runtime.ids import new_id
 from .deduplication import REUSED_ID_MESSAGE
 from .emit import Draft, append_to_outbox
+from .erasures import ERASURE_KEY, store_erasure
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# The type of the outbox entry. Its prefix is reserved, so no event has this type.
+# The type of a job's outbox entry, also for an erasure. Its prefix is reserved, so no event has this type.
 BROADCAST_TYPE: Final = "webhook.broadcast"
 BEGUN_ACTION: Final = "broadcast.begun"
 _FIELDS: Final = ("public_id", "environment", "params", "actor_kind", "actor_id", "request_id")
@@ -62,15 +63,22 @@ def append_job_to_outbox(alias: str, job: Job, draft: Draft) -> bool:
 
 
 def select_job_entries(outbox_alias: str) -> QuerySet[OutboxEntry]:
-    """Return an outbox's entries that describe a job, oldest first."""
+    """Return an outbox's entries that describe the job of a broadcast, oldest first."""
+    return _select_entries(outbox_alias).exclude(row_key=ERASURE_KEY)
+
+
+def _select_entries(outbox_alias: str) -> QuerySet[OutboxEntry]:
     entries = OutboxEntry.objects.using(outbox_alias).order_by("pk")
     return entries.filter(type=BROADCAST_TYPE, tenant_id=None, dispatched_at=None)
 
 
 def store_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
     """Store the jobs of these entries, in the fan-out transaction."""
-    for entry in select_job_entries(outbox_alias).filter(pk__in=entry_ids):
-        store_job_of_entry(entry)
+    for entry in _select_entries(outbox_alias).filter(pk__in=entry_ids):
+        if entry.row_key == ERASURE_KEY:
+            store_erasure(json.loads(str(entry.attributes)))
+        else:
+            store_job_of_entry(entry)
 
 
 def store_job_of_entry(entry: OutboxEntry) -> None:

@@ -29,7 +29,6 @@ def withdraw_events(
     *,
     since: datetime,
     until: datetime | None = None,
-    emitted: bool = False,
     tenant: Reference | EllipsisType = ...,
     dry_run: bool = False,
     progress: Callable[[Job], object] | None = None,
@@ -41,8 +40,7 @@ def withdraw_events(
 
     Args:
         types: Event types, or prefix patterns such as `order.*`.
-        since, until: The period in which the events occurred, excluding `until`.
-        emitted: Select the events that were emitted in the period instead, whenever they occurred.
+        since, until: The period in which the events were emitted, excluding `until`.
         tenant: Withdraw only this tenant's events. None is an error.
         dry_run: Only count the events.
         progress: Called with the job after each batch.
@@ -54,7 +52,7 @@ def withdraw_events(
         PermissionDenied: The actor may not cancel the events of all customers.
     """
     patterns = [types] if isinstance(types, str) else to_plain_value(types)
-    selection = Selection(patterns, since, until, owner_id("tenant", tenant), emitted)
+    selection = Selection(patterns, since, until, owner_id("tenant", tenant))
     if dry_run:
         return preview_withdrawal(actor, selection)
     return read_withdrawal(_run(start_withdrawal(actor, selection), progress))
@@ -63,7 +61,6 @@ def withdraw_events(
 def recover_all(
     *,
     since: datetime,
-    emitted: bool = False,
     enable: bool = False,
     dry_run: bool = False,
     progress: Callable[[Job], object] | None = None,
@@ -74,7 +71,7 @@ def recover_all(
     It is safe to call this function again, which completes an interrupted recovery.
 
     Args:
-        emitted: Select the events that were emitted since that time, instead of those that occurred since.
+        since: The earliest time of emission.
         enable: Also enable the endpoints that have been disabled as failing since that time.
         dry_run: Only count the events and the endpoints.
         progress: Called with the job after each batch.
@@ -84,10 +81,10 @@ def recover_all(
         InvalidRequest: An argument is invalid.
         PermissionDenied: The actor may not recover the events of all customers.
     """
-    counts = preview_recovery(actor, since=since, emitted=emitted, enable=enable)
+    counts = preview_recovery(actor, since=since, enable=enable)
     if dry_run:
         return counts
-    job = start_recovery(actor, since=since, emitted=emitted, enable=enable, total=counts.deliveries)
+    job = start_recovery(actor, since=since, enable=enable, total=counts.deliveries)
     return read_recovery(_run(job, progress))
 
 

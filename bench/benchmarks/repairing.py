@@ -40,15 +40,10 @@ WHERE mod(e.id, 3) < 2 ORDER BY e.id"""
 
 def repair_scaling(run: Run) -> Iterator[Result]:
     """Compare each operation at two sizes. A time ratio of 10 means that it is linear."""
-    _measure(run, 10, emitted=False, tenants=2)  # Load the modules first.
-    for emitted in (False, True):
-        yield from _compare_sizes(run, emitted=emitted)
-
-
-def _compare_sizes(run: Run, *, emitted: bool) -> Iterator[Result]:
+    _measure(run, 10, tenants=2)  # Load the modules first.
     count = run.size(50_000, 2_000)
-    small = _measure(run, count, emitted=emitted)
-    large = _measure(run, count * SCALE, emitted=emitted)
+    small = _measure(run, count)
+    large = _measure(run, count * SCALE)
     for operation, figures in small.items():
         metrics: dict[str, float] = {"small_events": count, "large_events": count * SCALE}
         for name, value in figures.items():
@@ -56,10 +51,10 @@ def _compare_sizes(run: Run, *, emitted: bool) -> Iterator[Result]:
             metrics[f"large_{name}"] = round(large[operation][name], 1)
             metrics[f"{name.rpartition('_')[0]}_ratio"] = round(large[operation][name] / value, 2)
         targets = (at_most("elapsed_ratio", 12), at_most("cpu_ratio", 12), at_most("memory_ratio", 1.2))
-        yield Result(f"{operation}_emitted" if emitted else operation, metrics, targets)
+        yield Result(operation, metrics, targets)
 
 
-def _measure(run: Run, count: int, *, emitted: bool, tenants: int = TENANTS) -> dict[str, dict[str, float]]:
+def _measure(run: Run, count: int, *, tenants: int = TENANTS) -> dict[str, dict[str, float]]:
     """Recover every event at endpoints that were disabled as failing, and then withdraw every event."""
     with run.stage() as stage:
         url = stage.receiver.endpoint("fast")
@@ -71,9 +66,9 @@ def _measure(run: Run, count: int, *, emitted: bool, tenants: int = TENANTS) -> 
             cursor.execute(_EVENTS)
             cursor.execute(_DELIVERIES)
         since = now - timedelta(hours=1)
-        recovery = _time(partial(recover_all, since=since, emitted=emitted, enable=True))
+        recovery = _time(partial(recover_all, since=since, enable=True))
         _check_deliveries(count, state="pending", due_at__lte=timezone.now())
-        withdrawal = _time(partial(withdraw_events, sample.TYPE, since=since, emitted=emitted))
+        withdrawal = _time(partial(withdraw_events, sample.TYPE, since=since))
         _check_deliveries(count, state="cancelled")
     return {"recover_all": recovery, "withdraw": withdrawal}
 

@@ -62,7 +62,7 @@ def test_default_selection_restarts_all_dead_deliveries():
 @pytest.mark.parametrize(
     ("filters", "names"),
     [
-        ({"status": "dead"}, {"exhausted", "permanent", "cancelled", "invoice"}),
+        ({"status": "dead"}, {"exhausted", "permanent", "invoice"}),
         ({"status": "exhausted"}, {"exhausted", "invoice", "again"}),
         ({"status": "cancelled"}, {"cancelled"}),
         ({"status": "failed"}, {"failed"}),

@@ -11,7 +11,6 @@ from webhooks_app.actions.deliveries import cancel as ending
 from webhooks_app.actions.deliveries.cancel import CancelResult, cancel, cancel_pending
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
-from webhooks_app.api.schema import document
 from webhooks_app.core.states import CANCELLED, EXHAUSTED, FINAL_STATES, PENDING
 from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState
@@ -56,14 +55,6 @@ def test_a_cancelled_delivery_can_be_replayed():
     assert replay(OPERATOR, row.endpoint, event_ids=[row.event.public_id]).queued == 1
     row.refresh_from_db()
     assert row.state == PENDING
-
-
-def test_status_dead_replays_a_cancelled_delivery_and_the_api_reference_says_so():
-    row = make_delivery(make_endpoint())
-    cancel(OPERATOR, row)
-    assert replay(OPERATOR, row.endpoint, since=timezone.now() - DAY, status="dead").queued == 1
-    description = document()["components"]["schemas"]["Replay"]["properties"]["status"]["description"]
-    assert "canceled" in description.partition("`failed`")[0]
 
 
 def test_active_lease_is_a_conflict_but_expired_lease_is_not():

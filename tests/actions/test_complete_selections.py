@@ -53,6 +53,12 @@ def has_event(event, since, until):
     return is_in(event.occurred_at, since, until) or is_due
 
 
+def has_emitted_event(event, since, until):
+    is_due = since is not None and is_in(event.deliver_at, since, until) and event.recorded_at < since
+    has_started = is_in(max(event.recorded_at, event.occurred_at), since, None)
+    return (has_started and is_in(event.recorded_at, None, until)) or is_due
+
+
 def has_delivery(delivery, since, until):
     is_due = since is not None and is_in(delivery.delayed_until, since, until)
     return is_in(delivery.created_at, since, until) or is_due
@@ -78,13 +84,13 @@ def follow(client, path, query, column="id"):
         cursor = {"cursor": page["next_cursor"]}
 
 
-def list_missed(endpoint, since, until):
+def list_missed(endpoint, since, until, is_selected=has_emitted_event):
     states = dict(Delivery.objects.filter(endpoint=endpoint).values_list("event_id", "state"))
     return {
         event.pk
         for event in Event.objects.all()
         if endpoint.tenant_id in (None, event.tenant_id)
-        and has_event(event, since, until)
+        and is_selected(event, since, until)
         and states.get(event.pk, "delivered" if event.replay_of else None) in (None, "exhausted")
     }
 
@@ -129,7 +135,7 @@ def test_missed_events_and_their_count(history):
                 )
                 listed += [row.event.pk for row in page.rows]
             expected = list_missed(endpoint, since, until)
-            assert sorted(listed) == sorted(expected)
+            assert sorted(listed) == sorted(list_missed(endpoint, since, until, has_event))
             assert count_recoverable(OPERATOR, endpoint, since=since, until=until) == len(expected)
 
 
@@ -153,15 +159,15 @@ def test_recovery_queues_more_than_its_lower_bound(history, monkeypatch, tenant_
 def test_bulk_retry(history):
     since = history.start + timedelta(days=1)
     failed = Delivery.objects.filter(
-        Q(occurred_at__gte=since) | Q(delayed_until__gte=since), state="exhausted"
+        Q(event__recorded_at__gte=since) | Q(occurred_at__gte=since) | Q(delayed_until__gte=since),
+        state="exhausted",
     )
     expected = set(failed.values_list("endpoint_id", "event_id"))
     finished(bulk_retry(OPERATOR, since=since))
     assert list_pending() == expected != set()
 
 
-@pytest.mark.parametrize("emitted", [False, True])
-def test_recovery_of_everyone(history, emitted):
+def test_recovery_of_everyone(history):
     since = history.start + timedelta(days=1.5)
     downtime = Downtime.objects.get()
     margin = timedelta(minutes=1)
@@ -169,7 +175,7 @@ def test_recovery_of_everyone(history, emitted):
     for endpoint in history.endpoints.values():
         states = dict(Delivery.objects.filter(endpoint=endpoint).values_list("event_id", "state"))
         for event in Event.objects.all():
-            time = event.recorded_at if emitted else event.occurred_at
+            time = max(event.recorded_at, event.occurred_at)
             was_skipped = (
                 (endpoint.tenant_id, event.tenant_id, event.replay_of) == ("c", "c", None)
                 and event.pk not in states
@@ -179,13 +185,12 @@ def test_recovery_of_everyone(history, emitted):
             if is_in_period and (was_skipped or states.get(event.pk) == "exhausted"):
                 expected.add((endpoint.pk, event.pk))
 
-    assert recover_all(since=since, emitted=emitted, dry_run=True).deliveries == len(expected)
-    recover_all(since=since, emitted=emitted)
+    assert recover_all(since=since, dry_run=True).deliveries == len(expected)
+    recover_all(since=since)
     assert list_pending() == expected != set()
 
 
-@pytest.mark.parametrize("emitted", [False, True])
-def test_withdrawal(history, emitted):
+def test_withdrawal(history):
     entries = [
         entry for alias in OUTBOXES for entry in OutboxEntry.objects.using(alias).filter(type="order.paid")
     ]
@@ -194,17 +199,13 @@ def test_withdrawal(history, emitted):
     delivered = set(originals.values_list("public_id", flat=True))
     withdrawn = set()
     for since, until in history.pick_periods(6):
-        selected = {
-            entry.event_id
-            for entry in entries
-            if is_in(entry.recorded_at if emitted else entry.occurred_at, since, until)
-        }
+        selected = {entry.event_id for entry in entries if is_in(entry.recorded_at, since, until)}
         if not selected:
             with pytest.raises(InvalidRequest, match="no events match"):
-                withdraw_events("order.paid", since=since, until=until, emitted=emitted)
+                withdraw_events("order.paid", since=since, until=until)
             continue
         for dry_run in (True, False):
-            result = withdraw_events("order.paid", since=since, until=until, emitted=emitted, dry_run=dry_run)
+            result = withdraw_events("order.paid", since=since, until=until, dry_run=dry_run)
             assert (result.events, result.delivered) == (len(selected), len(selected & delivered))
         withdrawn |= selected
         marked = [OutboxEntry.objects.using(alias).exclude(cancelled_at=None) for alias in OUTBOXES]

@@ -37,7 +37,7 @@ def test_imported_events_are_not_read_for_each_page_or_batch(api):
     endpoint = make_endpoint(tenant_id=None)
     start = timezone.now() - timedelta(days=4)
     copy_row(make_event(occurred_at=start), public_id="public_id || n")
-    job = one_batch(recover(OPERATOR, endpoint, since=start, until=start + timedelta(days=1)))
+    job = one_batch(recover(OPERATOR, endpoint, since=timezone.now() - timedelta(days=1)))
     client = api("platform")
 
     with explained(analyze=True) as plans:

@@ -207,20 +207,17 @@ def test_the_command_can_leave_the_job_to_the_workers():
     assert result.out == f"{Job.objects.get(state='queued').public_id}\n"
 
 
-@pytest.mark.parametrize("emitted", [False, True])
-def test_the_printed_command_queues_what_was_counted(send, wait, emitted):
+def test_the_printed_command_queues_what_was_counted(send, wait):
     disable(OPERATOR, endpoint := make_endpoint(), reason="failing")
     start = timezone.now()
     send()
     owed = [send(deliver_at=start + timedelta(minutes=30)), send()]
     backdated = send(occurred_at=start - timedelta(days=10))
     endpoints.update(endpoint, enabled=True)
-    if emitted:
-        owed.append(backdated)
+    owed.append(backdated)
 
-    preview = run("webhooks_recover", "--all", "--since", "20m", emitted=emitted)
+    preview = run("webhooks_recover", "--all", "--since", "20m")
     assert preview.out.splitlines()[0].endswith(f": {len(owed)}")
-    assert ("left out without --emitted: 1\n" in preview.out) != emitted
     wait(hours=1)
     confirm(preview)
 
@@ -231,11 +228,11 @@ def test_the_printed_command_queues_what_was_counted(send, wait, emitted):
 def test_a_downtime_is_kept_while_only_backdated_events_are_missed(since, send, wait, ending):
     endpoint = disable(OPERATOR, make_endpoint(), reason="failing")
     send(occurred_at=since - timedelta(days=10))
-    recover_all(since=since, enable=True)
+    endpoints.update(endpoint, enabled=True)
     wait(hours=1)
     delete_settled_downtimes("default")
 
-    assert recover_all(since=since, emitted=True, dry_run=ending != "recovered").deliveries == 1
+    assert recover_all(since=since, dry_run=ending != "recovered").deliveries == 1
     if ending == "dismissed":
         endpoints.dismiss_missed(endpoint)
     elif ending == "too old":
@@ -244,9 +241,8 @@ def test_a_downtime_is_kept_while_only_backdated_events_are_missed(since, send, 
     assert not Downtime.objects.exists()
 
 
-def test_only_a_pause_protects_an_endpoint_that_is_already_disabled_as_failing(since):
+def test_a_pause_protects_an_endpoint_that_is_disabled_as_failing(since):
     endpoint = disable(OPERATOR, make_endpoint(), reason="failing")
-    endpoints.update(endpoint, enabled=False)
     assert recover_all(since=since, enable=True, dry_run=True).enabled == 1
     endpoints.pause(endpoint)
     assert recover_all(since=since, enable=True).enabled == 0
@@ -285,4 +281,4 @@ def test_backdated_events_are_counted_for_their_tenant_and_the_platform(since, s
     for tenant_id in ("acme", "birch", None):
         disable(OPERATOR, make_endpoint(tenant_id=tenant_id), reason="failing")
     send(occurred_at=since - timedelta(seconds=1))
-    assert recover_all(since=since, enable=True, dry_run=True).left_out == 2
+    assert recover_all(since=since, enable=True, dry_run=True).deliveries == 2

@@ -16,6 +16,7 @@ from tests.support.actions.builders import (
     together,
 )
 from tests.support.actions.jobs import counts, finished, one_batch
+from tests.support.pipeline.fixtures import clock
 from webhooks_app.actions.access.visible import get_job
 from webhooks_app.actions.jobs import bulk_retry as bulk_retry_module
 from webhooks_app.actions.jobs import recover as recover_module
@@ -24,6 +25,9 @@ from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.actions.jobs.runner import run_batch
+from webhooks_app.actions.jobs.withdraw import Selection, start_withdrawal
+from webhooks_app.actions.retention import erase_steps
+from webhooks_app.actions.retention.erase import erase
 from webhooks_app.core.states import EXHAUSTED, PENDING
 from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
@@ -33,6 +37,8 @@ from webhooks_app.worker import jobs as run_jobs_module
 from webhooks_app.worker import loop
 from webhooks_app.worker.jobs import run_jobs
 from webhooks_app.worker.throttle import MAX_DELAY_SECONDS, BulkThrottle
+
+__all__ = ["clock"]
 
 pytestmark = pytest.mark.django_db
 
@@ -271,3 +277,20 @@ def test_concurrent_workers_run_each_job_once():
         job.refresh_from_db()
         assert (job.state, job.total, job.done + job.skipped) == ("succeeded", job.total, job.total)
     assert queued() == Delivery.objects.count() == 40
+
+
+def test_a_large_erasure_does_not_hold_up_other_jobs(monkeypatch, clock):
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
+    for tenant_id in ["large"] * 20 + ["small", "wrong"]:
+        make_event(tenant_id=tenant_id)
+    large = erase(OPERATOR, tenant_id="large")
+    others = [
+        erase(OPERATOR, tenant_id="small"),
+        start_withdrawal(OPERATOR, Selection(["order.paid"], timezone.now() - DAY, tenant_id="wrong")),
+        bulk_retry(OPERATOR),
+    ]
+
+    run_jobs(sleep=lambda _: clock.advance(seconds=1))
+
+    finished_at = dict(Job.objects.filter(state="succeeded").values_list("pk", "finished_at"))
+    assert max(finished_at[job.pk] for job in others) < finished_at[large.pk]

@@ -1,4 +1,4 @@
-"""The searches and jobs that walk the deliveries' keys cross the gaps that a restore leaves."""
+"""The searches and jobs that walk the deliveries' keys cross the gaps that an operator has skipped."""
 
 import re
 from datetime import timedelta
@@ -11,10 +11,10 @@ from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
 from tests.support.api.client import ROOT
-from tests.support.commands import run
 from tests.support.pipeline.pulling import make_api
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.retention.prune import prune
+from webhooks_app.db.key_sequences import read_sequence
 from webhooks_app.db.time_keys import SAMPLE_SIZE, find_key_range
 from webhooks_app.management.base import run_job
 from webhooks_app.models import Delivery
@@ -27,7 +27,7 @@ PER_DAY = SAMPLE_SIZE + 4
 
 @pytest.fixture
 def days():
-    """The failed deliveries of four days, oldest first, with a restore between each two."""
+    """The failed deliveries of four days, oldest first, with a gap between each two."""
     if connection.vendor == "postgresql":  # After this, the test's rollback also restores the sequence.
         connection.cursor().execute("ALTER SEQUENCE webhooks_app_delivery_id_seq RESTART").close()
     endpoint = make_endpoint()
@@ -35,7 +35,9 @@ def days():
     for age, margin in zip(DAYS, (10**9, 10**12, 10**9, 10**9), strict=True):
         events = [make_event(age=timedelta(days=age)) for _ in range(PER_DAY)]
         result.append([make_delivery(endpoint, event, state="exhausted") for event in events])
-        run("webhooks_advance_sequences", f"--delivery-keys={margin}")
+        with connection.cursor() as cursor:
+            for statement in read_sequence("default", Delivery).build_statements(result[-1][-1].pk + margin):
+                cursor.execute(statement)
     assert all(later[0].pk - earlier[-1].pk > 10**9 for earlier, later in pairwise(result))
     return result
 

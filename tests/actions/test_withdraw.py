@@ -82,7 +82,6 @@ def test_selection():
         *({"tenant": value} for value in (None, "", " ", "a\x00", "x" * 129, ["acme"], "unknown")),
         *({"since": value} for value in (None, "1h", datetime.fromisoformat("2020-01-01"))),
         {"since": datetime.fromisoformat("2999-01-01T00:00Z")},
-        {"emitted": "false"},
         {"until": datetime.fromisoformat("2020-01-01T00:00Z")},
     ],
     ids=repr,

@@ -140,7 +140,7 @@ def test_pagination_links(boss: Client) -> None:
 
 def test_every_code_has_a_name() -> None:
     assert ERROR_LABELS.keys() == ERRORS
-    assert STATUS_LABELS.keys() == STATUSES.keys()
+    assert STATUS_LABELS.keys() == STATUSES.keys() - {"dead"}
 
 
 def test_endpoint_names_require_view_permission(staff: Callable[..., Client]) -> None:

@@ -7,9 +7,10 @@ from django.db.models import Q
 from django.urls import reverse
 from django.utils import timezone
 
-from tests.support.actions.builders import make_delivery, make_endpoint, make_event
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
 from webhooks_app.actions.access.actor import VIEW_PERMISSIONS
 from webhooks_app.actions.jobs.runner import run_until_finished
+from webhooks_app.actions.jobs.withdraw import Selection, start_withdrawal
 from webhooks_app.admin import repairs
 from webhooks_app.admin.endpoints import EndpointAdmin
 from webhooks_app.models import Endpoint, Event, Job
@@ -122,17 +123,25 @@ def test_a_long_withdrawal_can_be_continued_without_a_worker(boss, monkeypatch):
 
 
 @pytest.mark.parametrize("name", [WITHDRAW, RECOVER])
-def test_backdated_events_are_reported_and_can_be_selected(boss, settings, name):
+def test_backdated_events_are_selected(boss, settings, name):
     settings.TIME_ZONE = "Asia/Kolkata"
     endpoint = make_endpoint()
     for age in (timedelta(hours=1), timedelta(days=3)):
         make_delivery(endpoint, make_event(occurred_at=timezone.now() - age), state="exhausted")
-    page = boss.post(reverse(name), SELECTION).text
-    assert "Emitted in the period, but left out: 1" in page
+    counted = boss.post(reverse(name), SELECTION)
+    page = counted.text
     assert " +0530" in page
     assert ("match no events:</b> card.*" in page) == (name == WITHDRAW)
 
-    counted = boss.post(reverse(name), {**SELECTION, "emitted": "on"})
-    assert "left out" not in counted.text
     boss.post(reverse(name), {**counted.context["form"].confirmed_values, "confirmed": "yes"})
     assert run_until_finished(Job.objects.get()).done == 2
+
+
+@pytest.mark.parametrize("may_change_jobs", [False, True])
+def test_only_staff_who_may_cancel_a_withdrawal_see_the_button(staff, may_change_jobs):
+    make_event()
+    job = start_withdrawal(OPERATOR, Selection(["order.paid"], timezone.now() - timedelta(days=1)))
+    client = staff(*VIEW_PERMISSIONS, "change_endpoint", *["change_job"] * may_change_jobs)
+    page = client.get(reverse("admin:webhooks_app_job_change", args=[job.pk]))
+    assert page.status_code == 200
+    assert ("Cancel job" in page.text) == may_change_jobs

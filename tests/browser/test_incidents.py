@@ -35,8 +35,6 @@ def test_withdraw_and_recover_everyone(scene, inspector, operator):
     press("Back")
     expect(page.get_by_label("Since")).to_have_value(since)
     expect(page.get_by_label("Until")).to_be_empty()
-    expect(page.get_by_label("By time of emission")).not_to_be_checked()
-    page.get_by_label("By time of emission").check()
     press("Count")
     operator.reads("2 events selected", "for tenant acme", "Already delivered: 2")
     inspector.check("withdraw-counts")

@@ -34,6 +34,15 @@ ACCEPTED: dict[str, list[str]] = {
         "webhooks_app.topics.Record lost: attribute previous_id",
         "webhooks_app.topics.Record.__init__ lost: *previous_id*",
         "webhooks_app.topics.Record.__init__ lost: is_skipped at 10",
+        "webhooks_app.*recover_all lost: *emitted*",
+        "webhooks_app.*withdraw_events lost: *emitted*",
+        "webhooks_app.repairs.* lost: *left_out*",
+        "webhooks_app.repairs.Withdrawal.__init__ lost: unmatched_types at 8",
+    ],
+    "commands": [
+        "webhooks_advance_sequences lost: --delivery-keys *",
+        "webhooks_recover lost: --emitted *",
+        "webhooks_withdraw lost: --emitted *",
     ],
     "settings": [
         "DEFER_MODEL_EVENTS was removed",

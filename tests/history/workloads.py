@@ -286,7 +286,7 @@ _COMMANDS = [
     command("webhooks_recover {small} --since {month_ago}", job="recover"),
     command("webhooks_recover --all --since {hour_ago} --yes", job="recover_all", grows=ALL_ENDPOINTS),
     command(
-        "webhooks_recover --all --since {hour_ago} --emitted --enable --yes",
+        "webhooks_recover --all --since {hour_ago} --enable --yes",
         job="recover_all",
         prepare=disable_endpoint,
         grows=ALL_ENDPOINTS,
@@ -299,7 +299,7 @@ _COMMANDS = [
         command(f"webhooks_withdraw --type order.paid {options} --yes", job="withdraw")
         for options in (
             "--since {hour_ago}",
-            "--since {start} --until {end} --emitted",
+            "--since {start} --until {end}",
             "--since {start} --until {end} --tenant acme",
         )
     ),

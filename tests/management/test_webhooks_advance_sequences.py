@@ -3,10 +3,9 @@
 import pytest
 from django.db import transaction
 
-from tests.support.actions.builders import make_delivery, make_endpoint
 from tests.support.commands import run
 from webhooks_app import emit
-from webhooks_app.models import Delivery, OwnerSequence
+from webhooks_app.models import OwnerSequence
 
 pytestmark = pytest.mark.django_db(databases=["default", "second"])
 
@@ -33,20 +32,3 @@ def test_margins_add_up_and_move_with_the_outbox(settings):
 def test_invalid_margin(margin):
     assert "--by" in run(COMMAND, "--by", margin).fault
     assert not OwnerSequence.objects.exists()
-
-
-@pytest.mark.parametrize("margin", ["0", "-5", "1e6", str(10**13)])
-def test_invalid_key_margin(margin):
-    assert "--delivery-keys" in run(COMMAND, f"--delivery-keys={margin}").fault
-    assert not OwnerSequence.objects.exists()
-
-
-def test_keys_skip_only_with_the_option():
-    endpoint = make_endpoint()
-    first = make_delivery(endpoint).pk
-    run(COMMAND)
-    assert make_delivery(endpoint).pk == first + 1
-    Delivery.objects.all().delete()
-    for _ in range(2):
-        assert run(COMMAND, "--delivery-keys=50").out.startswith("Keys of deliveries advanced by 50\n")
-    assert make_delivery(endpoint).pk == first + 102

@@ -36,15 +36,13 @@ def list_withdrawn():
     return set(OutboxEntry.objects.exclude(cancelled_at=None).values_list("event_id", flat=True))
 
 
-@pytest.mark.parametrize("emitted", [False, True])
 @pytest.mark.parametrize("until", [None, "15m"])
 @pytest.mark.slow
-def test_the_printed_command_withdraws_what_was_counted(wait, emitted, until):
+def test_the_printed_command_withdraws_what_was_counted(wait, until):
     """The count is at minute 40, and the period runs from minute 5 to minute 25 or has no end."""
     endpoints.pause(make_endpoint())
     endpoints.update(make_endpoint(), debounce={"quiet_seconds": 3600, "max_seconds": 3600})
-    emitted_inside = set()
-    occurred_inside = set()
+    expected = set()
 
     def is_inside(minute):
         return minute >= 5 and (until is None or minute < 25)
@@ -57,21 +55,17 @@ def test_the_printed_command_withdraws_what_was_counted(wait, emitted, until):
                 with transaction.atomic():
                     emit("order.paid", {}, tenant="acme", event_id=event_id, subject=event_id, **times)
                 if minute < 40 and is_inside(minute):
-                    emitted_inside.add(event_id)
-                if minute < 40 and is_inside(minute + offset):
-                    occurred_inside.add(event_id)
+                    expected.add(event_id)
         wait(minutes=10)
 
     for minute in (0, 10, 20, 30):
         emit_events(minute)
-    preview = count("--since", "35m", until=until, emitted=emitted)
+    preview = count("--since", "35m", until=until)
     wait(minutes=10)
     emit_events(50)
     confirm(preview)
 
-    expected = emitted_inside if emitted else occurred_inside
     assert preview.out.splitlines()[0].endswith(f": {len(expected)}")
-    assert (f"without --emitted: {len(emitted_inside - expected)}\n" in preview.out) != emitted
     assert list_withdrawn() == expected
     assert (
         set(Delivery.objects.filter(state="cancelled").values_list("event__public_id", flat=True)) == expected
@@ -115,14 +109,8 @@ def test_types_that_match_nothing_are_named(yes):
     assert "match no events: order.piad, card.*\n" in count("--since=2h", *types, yes=yes).out
 
 
-def test_an_empty_selection_mentions_backdated_events():
-    make_event(age=timedelta(days=1), recorded_at=timezone.now())
-    assert "select by the time of emission to find 1 " in count("--since=1h").fault
-
-
-@pytest.mark.parametrize("emitted", [False, True])
 @pytest.mark.parametrize("later_batches", [1, 3], ids=["unfinished", "finished"])
-def test_all_events_of_a_broadcast_count_as_emitted_by_its_call(clock, monkeypatch, emitted, later_batches):
+def test_all_events_of_a_broadcast_count_as_emitted_by_its_call(clock, monkeypatch, later_batches):
     monkeypatch.setattr(broadcast_job, "_wait_for_room", lambda *_: (1, []))
     for tenant_id in ("acme", "books", "cargo"):
         make_endpoint(tenant_id=tenant_id)
@@ -132,8 +120,8 @@ def test_all_events_of_a_broadcast_count_as_emitted_by_its_call(clock, monkeypat
     clock.advance(minutes=10)
     run_batch("default", job.pk)
 
-    assert "no events match; check" in count("--since=5m", emitted=emitted).fault
-    preview = count("--since=15m", "--until=5m", emitted=emitted)
+    assert "no events match; check" in count("--since=5m").fault
+    preview = count("--since=15m", "--until=5m")
     for _ in range(later_batches):
         clock.advance(minutes=1)
         run_batch("default", job.pk)
@@ -151,7 +139,7 @@ def test_a_replay_copy_counts_as_emitted_with_its_original(hours, delivered):
     Delivery.objects.exclude(event=original).update(state="delivered", first_delivered_at=timezone.now())
     since, until = (timezone.now() - timedelta(hours=age) for age in hours)
 
-    result = withdraw_events("order.paid", since=since, until=until, emitted=True)
+    result = withdraw_events("order.paid", since=since, until=until)
 
     assert (result.events, result.delivered) == (1, delivered)
     assert Event.objects.exclude(cancelled_at=None).count() == 1 + delivered

@@ -60,8 +60,7 @@ def test_seq_increases_within_a_subject_that_several_sequences_share(receiver):
     assert [event["seq"] for event in sent(receiver, endpoint)] == ["1", "2", "3", "4"]
 
 
-@pytest.mark.parametrize("emitted", [False, True])
-def test_withdrawal_does_not_wait_for_an_emitting_transaction(receiver, emitted):
+def test_withdrawal_does_not_wait_for_an_emitting_transaction(receiver):
     endpoint = EndpointFactory()
     since = timezone.now()
     with atomic():
@@ -69,7 +68,7 @@ def test_withdrawal_does_not_wait_for_an_emitting_transaction(receiver, emitted)
             emit(event_type, {}, tenant=endpoint.tenant_id, using=SHOP)
     with other_transaction() as call:
         call(emit, "card.deleted", {}, tenant="other", using=SHOP)
-        assert withdraw_events("card.*", since=since, emitted=emitted).job.done == 1
+        assert withdraw_events("card.*", since=since).job.done == 1
     run_pipeline()
     assert [event["type"] for event in sent(receiver, endpoint)] == ["Card.deleted"]
 

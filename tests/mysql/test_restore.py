@@ -33,7 +33,7 @@ def test_lost_events_are_sent_and_pruned(databases, receiver):
     receiver.requests.clear()
 
     assert list(check_sequences()) == []
-    assert run("webhooks_advance_sequences", "--delivery-keys").code == 0
+    assert run("webhooks_advance_sequences").code == 0
     preview = run("webhooks_recover_outbox")
     assert preview.out.startswith(f"Events to send from {SHOP}: 3\n")
     confirm(preview)

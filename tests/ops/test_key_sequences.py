@@ -1,7 +1,6 @@
 """The doctor names a sequence that is behind the keys in use."""
 
 import pytest
-from django.core.management import CommandError, call_command
 from django.db import connection, connections
 
 from tests.support.actions.builders import make_attempt, make_delivery, make_endpoint
@@ -76,15 +75,6 @@ def test_user_without_access_to_sequences_passes():
     [finding] = check_sequences()
     assert (finding.level, "were not checked" in finding.message) == ("ok", True)
     assert Event.objects.count() == 1
-
-
-@pytest.mark.pg
-def test_user_who_may_not_change_sequences_is_told_who_can():
-    with connection.cursor() as cursor:
-        cursor.execute("CREATE ROLE usual; GRANT ALL ON ALL TABLES IN SCHEMA public TO usual")
-        cursor.execute("GRANT USAGE, SELECT ON ALL SEQUENCES IN SCHEMA public TO usual; SET LOCAL ROLE usual")
-    with pytest.raises(CommandError, match="Connect as the owner"):
-        call_command("webhooks_advance_sequences", "--delivery-keys")
 
 
 @pytest.mark.pg

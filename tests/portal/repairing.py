@@ -66,7 +66,7 @@ def backdate(age):
     """Make the endpoint and its events older."""
     at = timezone.now() - age
     Endpoint.objects.update(created_at=at - timedelta(days=1))
-    Event.objects.update(occurred_at=at)
+    Event.objects.update(occurred_at=at, recorded_at=at)
     Delivery.objects.update(occurred_at=at)
 
 

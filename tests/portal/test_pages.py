@@ -155,7 +155,7 @@ def test_deliveries_are_found_resent_and_replayed(
         customer_client.get(f"{ROOT}deliveries/{results[3].public_id}/")
     )
     assert "no longer stored" in customer_client.post(f"{ROOT}deliveries/", {"id": ids[1]}).text
-    assert "Select the deliveries" in text_of(customer_client.post(f"{ROOT}deliveries/"))
+    assert "Select the deliveries" in text_of(customer_client.post(f"{ROOT}deliveries/", follow=True))
 
 
 def test_missed_events_are_counted_and_recovered(customer_client: Client) -> None:

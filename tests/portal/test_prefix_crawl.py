@@ -191,7 +191,9 @@ def test_nothing_leaves_its_organization(client, receiver):
             moved = url.replace("/alpha/", f"/{slug}/", 1)
             if method == "post":
                 assert client.post(moved, values).status_code == 403, moved
-                assert client.post(moved, unmarked).status_code in (200, 400, 403, 404), moved
+                response = client.post(moved, unmarked)
+                is_unselected = response.get("Location", "").endswith("done=none_selected")
+                assert is_unselected or response.status_code in (200, 400, 403, 404), moved
             elif "addresses" not in url and (slug == "gamma" or PUBLIC_ID.search(urlsplit(url).path)):
                 assert client.get(moved).status_code in (403, 404), moved
 

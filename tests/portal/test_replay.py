@@ -71,7 +71,7 @@ def test_replay_keeps_the_type_and_status_of_the_list(visitor: Visitor, endpoint
     url, page = open_replay_from_list(client, type="order.refunded", state="failed")
     assert "Replay 1 event?" in page
     assert "<bdi>order.refunded</bdi>" in page
-    assert "<dd>Failed or canceled</dd>" in page
+    assert "<dd>Failed</dd>" in page
     assert "do not match" not in page
     back = client.get(url.partition("?")[0] + unescape(re.findall(r'href="([^"]+)">Back', page)[0])).text
     assert fields_of(back).items() >= {"type": "order.refunded", "status": "dead"}.items()
@@ -102,7 +102,7 @@ def test_admin_choice_named_failed_selects_failed_deliveries(
     (status,) = re.findall(r'(?i)<option value="(\w+)">failed', admin_client.get(url).text)
     page = admin_client.post(url, {"since": "1h", "status": status}).text
     assert "Selected deliveries: 3." in page
-    assert "Status: Failed or canceled" in page
+    assert "Status: Failed" in page
     assert count_pending() == 0
     (until,) = re.findall(r'name="until" value="([^"]+)"', page)
     add_delivery(endpoint)  # This event was not counted.
@@ -180,3 +180,18 @@ def test_recovery_can_start_in_a_repeated_hour(
     preset = admin_client.get(url).context["presets"][0]
     assert preset.description == "since 2025-10-26 02:29:00"
     assert admin_client.post(url, preset.values).context["form"].errors == {}
+
+
+@pytest.mark.parametrize("is_selected", [False, True])
+@pytest.mark.parametrize("page", ["deliveries", "endpoint"])
+def test_replaying_a_selection_returns_to_the_filtered_list(visitor: Visitor, page: str, is_selected: bool):
+    endpoint = rows.endpoint("acme")
+    delivery = add_delivery(endpoint)
+    url = f"/portal/{endpoint.public_id if page == 'endpoint' else page}/?state=failed&q=order"
+    data = {"id": delivery.public_id} if is_selected else {}
+
+    response = visitor("jo@acme").post(url, data, follow=True)
+
+    assert response.redirect_chain == [(f"{url}&done={'replayed' if is_selected else 'none_selected'}", 302)]
+    assert ("Select the deliveries to replay." in response.text) != is_selected
+    assert Delivery.objects.get().state == ("pending" if is_selected else "exhausted")

@@ -279,6 +279,26 @@ def test_live_work_is_sent_while_bulk_work_is_throttled(
     assert len(early) <= THROTTLED_BULK_LIMIT, "a tenth of the first lease at most"
 
 
+@pytest.mark.parametrize("latency_ms", [600, 5_000])
+def test_a_slow_receiver_leaves_the_bulk_slots_to_others(
+    latency_ms, bulk_throttle, worker, receiver, until, blocking_receiver
+):
+    slow = EndpointFactory(state__window=100, state__latency_ms=latency_ms)
+    receiver.always(slow, blocking_receiver)
+    bulk_work(slow, 2 * THROTTLED_BULK_LIMIT)
+    bulk_throttle.record_live_traffic()
+    worker().wake()
+    for _ in range(THROTTLED_BULK_LIMIT):
+        assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
+    fast = EndpointFactory(tenant_id="another")
+    bulk_work(fast, 3)
+    worker().wake()
+    until(lambda: delivered(fast) == 3)
+    assert bulk_throttle.has_live_traffic
+    blocking_receiver.opened.set()
+    until(lambda: delivered(slow) == 2 * THROTTLED_BULK_LIMIT)
+
+
 @pytest.mark.parametrize(("live", "maximum"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
 def test_live_traffic_limits_bulk_requests_in_flight(
     live: bool,

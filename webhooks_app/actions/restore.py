@@ -1,8 +1,4 @@
-"""Make up for what the delivery database has lost in a restore or a failover.
-
-A restored database assigns the keys of lost deliveries again. MCP's message IDs derive from a delivery's key
-and must not change for a retry, so a restore skips keys.
-"""
+"""Make up for what the delivery database has lost in a restore or a failover."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -10,14 +6,9 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NamedTuple
 
-from django.db import DatabaseError
-
-from .. import conf
-from ..db.key_sequences import find_highest_key, read_sequence
-from ..db.optional_queries import is_rejection
 from ..db.transactions import Tx, run_transaction
 from ..exceptions import Conflict
-from ..models import Delivery, Event, Job, OutboxEntry
+from ..models import Event, Job, OutboxEntry
 from ..pipeline import publisher
 from .access import audit
 from .access.actor import Actor, require_operator
@@ -27,30 +18,6 @@ BATCH_SIZE: Final = 1_000
 
 # `recorded_at` and `transaction_id` stay, because they keep an event from endpoints that were created later.
 _REOPEN_ENTRIES: Final = "UPDATE {table} SET dispatched_at = NULL WHERE id IN %(ids)s"
-
-
-def advance_delivery_keys(actor: Actor, margin: int) -> None:
-    """Skip the primary keys of the lost deliveries, from which the format `mcp` derives its message IDs.
-
-    Raises:
-        Conflict: The database's user may not read or change the sequence.
-        PermissionDenied: The actor is not an operator.
-    """
-    require_operator(actor)
-    alias = conf.current().DATABASE
-    rejection = Conflict(
-        "the sequence of the deliveries cannot be changed", fix="Connect as the owner of the app's tables."
-    )
-    sequence = read_sequence(alias, Delivery)
-    if sequence is None:
-        raise rejection
-    try:
-        sequence.raise_to(max(sequence.last_key, find_highest_key(alias, Delivery)) + margin)
-    except DatabaseError as error:
-        if is_rejection(error):
-            raise rejection from error
-        raise
-    audit.record(actor, "delivery_keys.advanced", details={"by": margin})
 
 
 @dataclass(slots=True)

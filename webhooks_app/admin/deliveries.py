@@ -62,9 +62,7 @@ MAX_RESENT_DELIVERIES = 5
 RESEND_PERMISSIONS = ("change_endpoint", "view_attempt", "view_delivery", VIEW_EVENT)
 # Labels for the bulk retry's status filter. An empty status selects failed deliveries.
 STATUS_LABELS = {
-    # The keys are the API's `status` values. There, "dead" means finished without being delivered, and
-    # "failed" means still being retried.
-    "dead": "Failed or canceled",
+    # The keys are the API's `status` values. There, "failed" means still being retried.
     "failed": "Retrying",
     "cancelled": "Canceled",
     "exhausted": "Failed: retries exhausted",
@@ -89,7 +87,7 @@ class RetryForm(TrimMixin, forms.Form):
     status = forms.ChoiceField(
         required=False,
         label="State",
-        choices=[("", "Failed"), *((name, STATUS_LABELS[name]) for name in STATUSES)],
+        choices=[("", "Failed"), *((name, STATUS_LABELS[name]) for name in STATUSES if name != "dead")],
     )
     error = forms.ChoiceField(
         required=False,
@@ -99,8 +97,8 @@ class RetryForm(TrimMixin, forms.Form):
     event_type = forms.CharField(
         required=False, help_text="For example, order.paid. Leave blank for all types."
     )
-    since = TimestampField(required=False, help_text="Events that occurred at or after this time.")
-    until = TimestampField(required=False, help_text="Events that occurred before this time.")
+    since = TimestampField(required=False, help_text="Events that were emitted at or after this time.")
+    until = TimestampField(required=False, help_text="Events that were emitted before this time.")
 
 
 def _build_retry_arguments(actor: Actor, values: dict[str, Any]) -> dict[str, Any]:

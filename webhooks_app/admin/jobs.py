@@ -9,14 +9,23 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import URLPattern, path
 
 from ..actions.jobs.broadcast import resume_broadcast
-from ..actions.jobs.job import cancel_job
+from ..actions.jobs.job import cancel_job, may_cancel_job
+from ..core.text.readable import make_readable
 from ..db.tenancy import attach_owner_names
 from ..models import Job
+from ..ops.jobs import get_tenant_id
 from ..pages import texts
-from ..pages.jobs import build_progress_context
+from ..pages.jobs import build_progress_context, describe_job
 from ..pages.live import live_view
 from . import repairs
-from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
+from .base import (
+    ReadOnlyAdmin,
+    get_selected_rows,
+    get_visible_endpoint,
+    make_recent_filter,
+    run_for_each,
+    staff_actor,
+)
 from .columns import json_column, time_column
 from .display import JOB_NAMES
 
@@ -33,9 +42,7 @@ class JobAdmin(ReadOnlyAdmin):
         "id_display",
         "kind_name",
         "state_name",
-        "total",
-        "done",
-        "skipped",
+        "progress",
         "created",
         "endpoint_link",
     )
@@ -77,7 +84,7 @@ class JobAdmin(ReadOnlyAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Job]:
         """Return the rows with their endpoints."""
-        return super().get_queryset(request).prefetch_related("endpoint")
+        return super().get_queryset(request).prefetch_related("endpoint__state")
 
     def get_urls(self) -> list[URLPattern]:
         """Let the page of a job update itself, and add the pages that start a job for all customers."""
@@ -102,6 +109,7 @@ class JobAdmin(ReadOnlyAdmin):
         elif job.kind == Job.Kind.BROADCAST:
             context["subtitle"] = job.params.get("type")
         context |= build_progress_context(request, job) | repairs.build_result_context(job)
+        context["may_cancel"] = may_cancel_job(staff_actor(request), job)
         context["may_withdraw"] = self.has_withdraw_permission(request)
         return super().render_change_form(request, context, *args, **kwargs)
 
@@ -111,13 +119,22 @@ class JobAdmin(ReadOnlyAdmin):
 
     @admin.display(description="kind")
     def kind_name(self, job: Job) -> str:
-        """Return what the job does."""
-        return JOB_NAMES.get(job.kind, job.kind)
+        """Return what the job does, and the tenant of an erasure or a withdrawal."""
+        name = JOB_NAMES.get(job.kind, job.kind)
+        tenant_id = get_tenant_id(job)
+        if job.kind in (Job.Kind.ERASE, Job.Kind.WITHDRAW) and tenant_id is not None:
+            return f"{name} for tenant {make_readable(tenant_id)}"
+        return name
 
     @admin.display(description="state", ordering="state")
     def state_name(self, job: Job) -> str:
         """Return the job's state."""
         return STATE_NAMES[job.state]
+
+    @admin.display(description="progress")
+    def progress(self, job: Job) -> str:
+        """Return what the job has done."""
+        return describe_job(job).done
 
     @admin.display(description="started by")
     def started_by(self, job: Job) -> str:

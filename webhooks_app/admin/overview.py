@@ -14,6 +14,7 @@ from django.utils.timezone import get_current_timezone_name
 from .. import conf
 from ..models import RefusedRecord, TopicSubscription
 from ..ops.overview import Overview, build_overview
+from ..pages.jobs import describe_job
 from ..pages.permissions import may_read_responses
 from ..pages.webhook import OUTCOMES, build_day_chart, get_success_rate
 from . import display
@@ -35,6 +36,7 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
         "may_read_responses": may_read_responses(staff_actor(context["request"])),
         "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
+        "job_reports": [(job, describe_job(job)) for job in overview.jobs],
         "may_see_inbound": context["request"].user.has_perm("webhooks_app.view_inboundevent"),
         "repair_links": list_repair_links(site, context["request"]),
         "tables": _get_changelist_links(site, context["request"]),

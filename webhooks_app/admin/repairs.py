@@ -39,7 +39,6 @@ from .pages import BACK_FIELD, CONFIRMATION_FIELD, render
 MAX_RUN_SECONDS: Final = 15.0
 # Counting takes a few queries for each affected endpoint. After this time, the page shows lower bounds.
 MAX_PREVIEW_SECONDS: Final = 1.5
-EMITTED_HELP: Final = "Select events by when they were emitted, instead of when they occurred."
 
 
 class RepairForm(TrimMixin, forms.Form):
@@ -80,9 +79,8 @@ class WithdrawalForm(RepairForm):
     types = forms.CharField(
         label="Event types", help_text="Types or prefixes, separated by commas, such as card.deleted, order.*"
     )
-    since = TimestampField(help_text="The start of the period.")
+    since = TimestampField(help_text="Select the events that were emitted at or after this time.")
     until = TimestampField(required=False, help_text="Leave this empty for the current time.")
-    emitted = forms.BooleanField(label="By time of emission", required=False, help_text=EMITTED_HELP)
     as_of = TimestampField(required=False, widget=forms.HiddenInput)
     tenant = forms.CharField(
         label="Tenant ID",
@@ -97,7 +95,7 @@ class WithdrawalForm(RepairForm):
         return re.findall(r"[^\s,]+", self.cleaned_data["types"])
 
     def clean_until(self) -> Any:
-        """Exclude the events that occur between the count and the confirmation."""
+        """Exclude the events that are emitted between the count and the confirmation."""
         return self.cleaned_data["until"] or timezone.now()
 
     def count(self, actor: Actor) -> dict[str, Any]:
@@ -112,7 +110,7 @@ class WithdrawalForm(RepairForm):
 
     def _get_selection(self) -> Selection:
         values = self.cleaned_data
-        options = {name: values[name] for name in ("types", "since", "until", "emitted", "as_of")}
+        options = {name: values[name] for name in ("types", "since", "until", "as_of")}
         return Selection(**options, tenant_id=values["tenant"] or None)
 
 
@@ -126,13 +124,12 @@ class RecoveryForm(RepairForm):
     )
     permission = WEBHOOKS_REPLAY
 
-    since = TimestampField(help_text="The start of the period.")
-    emitted = forms.BooleanField(label="By time of emission", required=False, help_text=EMITTED_HELP)
+    since = TimestampField(help_text="Select the events that were emitted at or after this time.")
     enable = forms.BooleanField(
         label="Enable endpoints",
         required=False,
-        help_text="Also enable the endpoints that have been disabled as failing since that time, even if a "
-        "person disabled them again. Paused endpoints stay disabled.",
+        help_text="Also enable the endpoints that have been disabled as failing since that time, unless a "
+        "person has disabled or paused them.",
     )
 
     def count(self, actor: Actor) -> dict[str, Any]:
@@ -206,18 +203,28 @@ def handle_repair_page(
 
 
 def build_result_context(job: Job) -> dict[str, Any]:
-    """Return the counts for the page of a job, if it is one of these operations and has succeeded."""
-    if job.state == Job.State.SUCCEEDED and job.kind == Job.Kind.WITHDRAW:
+    """Return the counts for the page of a job, if it is one of these operations."""
+    if job.kind == Job.Kind.WITHDRAW and "delivered" in job.params:
         return _build_withdrawal_context(read_withdrawal(job))
-    if job.state == Job.State.SUCCEEDED and job.kind == Job.Kind.RECOVER_ALL:
+    if job.kind == Job.Kind.RECOVER_ALL and "position" in job.params:
         return {"recovery": read_recovery(job)}
     return {}
 
 
 def _build_withdrawal_context(withdrawal: Withdrawal) -> dict[str, Any]:
-    counts = withdrawal.delivered_by_tenant
-    names = load_tenant_names({tenant_id for tenant_id in counts if tenant_id is not None})
-    rows = [(tenant_id, tenant_id and names.get(tenant_id), count) for tenant_id, count in counts.items()]
+    delivered = withdrawal.delivered_by_tenant
+    unconfirmed = withdrawal.unconfirmed_by_tenant
+    tenant_ids = list({**delivered, **unconfirmed})
+    names = load_tenant_names({tenant_id for tenant_id in tenant_ids if tenant_id is not None})
+    rows = [
+        (
+            tenant_id,
+            tenant_id and names.get(tenant_id),
+            delivered.get(tenant_id, 0),
+            unconfirmed.get(tenant_id, 0),
+        )
+        for tenant_id in tenant_ids
+    ]
     return {"withdrawal": withdrawal, "delivered_by_tenant": rows}
 
 

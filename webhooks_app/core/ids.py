@@ -167,10 +167,10 @@ def attempt_id(token: uuid.UUID, pk: int) -> int:
     return value & ~_LOW_80_BITS | (value + pk) & _LOW_80_BITS
 
 
-def message_id(endpoint: str, pk: int, event_type: str) -> str:
-    """Return a message ID for a delivery that does not reveal the event ID, as MCP requires."""
+def message_id(endpoint: str, event_id: str, event_type: str) -> str:
+    """Return an endpoint's message ID for an event, which does not reveal the event ID, as MCP requires."""
     prefix = "msg_gap_" if event_type == ATTEMPT_EXHAUSTED else "msg_"
-    return prefix + hashlib.sha256(f"{endpoint} {pk}".encode()).hexdigest()[:32]
+    return prefix + hashlib.sha256(f"{endpoint} event {event_id}".encode()).hexdigest()[:32]
 
 
 def _encode_netstring(text: str) -> bytes:

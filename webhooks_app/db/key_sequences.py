@@ -1,4 +1,4 @@
-"""Read and raise the sequences from which PostgreSQL and SQLite take primary keys.
+"""Read the sequences from which PostgreSQL and SQLite take primary keys.
 
 They are unrelated to the sequence numbers of events, which `pipeline.emitting.sequences` allocates.
 """
@@ -6,7 +6,7 @@ They are unrelated to the sequence numbers of events, which `pipeline.emitting.s
 from dataclasses import dataclass
 from typing import Final
 
-from django.db import connections, transaction
+from django.db import connections
 from django.db.models import Max, Model
 
 from ..models import Attempt, Delivery, Endpoint, Event, Evidence, Receipt
@@ -46,12 +46,6 @@ class KeySequence:
             f"DELETE FROM sqlite_sequence WHERE name = '{self.name}';",
             f"INSERT INTO sqlite_sequence VALUES ('{self.name}', {key});",
         ]
-
-    def raise_to(self, key: int) -> None:
-        """Give new rows keys above `key`."""
-        with transaction.atomic(using=self.alias), connections[self.alias].cursor() as cursor:
-            for statement in self.build_statements(key):
-                cursor.execute(statement)
 
 
 def read_sequence(alias: str, model: type[Model]) -> KeySequence | None:

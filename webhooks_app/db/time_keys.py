@@ -107,12 +107,12 @@ def find_key_range(
     if connections[alias].vendor == "mysql":
         return KeyRange()
     times = _INSERTION_TIMES[model]
-    after = _search(alias, model, times.latest, _clamp(since) - MAX_DISORDER)[0] if since else None
-    last = _search(alias, model, times.earliest, _clamp(until) + MAX_DISORDER)[1] if until else None
+    after = _search(alias, model, times.latest, clamp_time(since) - MAX_DISORDER)[0] if since else None
+    last = _search(alias, model, times.earliest, clamp_time(until) + MAX_DISORDER)[1] if until else None
     return KeyRange(after or 0, last)
 
 
-def _clamp(time: datetime) -> datetime:
+def clamp_time(time: datetime) -> datetime:
     """Limit a time, so that adding the margin cannot overflow."""
     return min(max(time, _EARLIEST), _LATEST)
 

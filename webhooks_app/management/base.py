@@ -11,7 +11,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, OutputWrapper
 from django.db import DatabaseError
-from django.utils import timezone
+from django.utils import timezone, translation
 
 from ..actions.jobs.runner import run_until_finished
 from ..conf import require_valid
@@ -20,6 +20,7 @@ from ..core.validation import InvalidValue
 from ..db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error
 from ..exceptions import ActionError, ConfigurationError, InvalidRequest
 from ..models import Job
+from ..pages.jobs import describe_job
 from ..scrubbing import protect_error_reports
 
 
@@ -116,10 +117,16 @@ def run_job(job: Job, *, progress: OutputWrapper | None = None) -> Job:
         nonlocal next_report_at
         if progress is not None and (job.finished_at or time.monotonic() >= next_report_at):
             # `str` replaces the red style of stderr.
-            progress.write(f"Job {job.public_id}: {job.done + job.skipped} of {job.total}", style_func=str)
+            progress.write(f"Job {job.public_id}: {_describe(job)}", style_func=str)
             next_report_at = time.monotonic() + PROGRESS_INTERVAL_SECONDS
 
     run_until_finished(job, progress=report)
     if job.state != Job.State.SUCCEEDED:
-        raise CommandError(f"Job {job.public_id} {job.state}: {job.error}")
+        reason = f"{job.error}. " if job.error else ""
+        raise CommandError(f"Job {job.public_id} {job.state}: {reason}{_describe(job)}")
     return job
+
+
+def _describe(job: Job) -> str:
+    with translation.override("en"):
+        return str(describe_job(job))

@@ -63,6 +63,8 @@ def count_recovery_outcomes(alias: str, job: Job) -> RecoveryOutcomes | None:
     # The deliveries that the job itself superseded were canceled too, but they count as skipped.
     excess = max(0, sum(counts.values()) - job.done)
     counts["cancelled"] -= min(excess, counts["cancelled"], job.superseded)
+    # A concurrent job or replay can have queued further deliveries.
+    counts["delivered"] = min(counts["delivered"], job.done)
     others = max(0, job.done - sum(counts.values()))
     # If the scan was cut short, the deliveries that were not found may be beyond its end.
     is_complete = end_event_id is None or not others

@@ -20,9 +20,9 @@ from .deliveries import STATUS_LABELS, WITHDRAWAL_LABELS
 from .readiness import explain_tenancy_errors
 
 # The labels that the admin and the portal show for the API's `status` values. In the API, "dead" means
-# finished without being delivered, and "failed" means still being retried.
+# failed permanently, and "failed" means still being retried.
 REPLAY_STATUS_LABELS: Final = {
-    "dead": _("Failed or canceled"),
+    "dead": STATUS_LABELS["failed"],
     "failed": STATUS_LABELS["retrying"],
     "succeeded": STATUS_LABELS["delivered"],
 }
@@ -33,6 +33,7 @@ SKIP_REASON_LABELS: Final = {
     "is_copy": _("This event is a copy from an earlier replay. Replay the original instead."),
     "delivery_in_flight": _("This delivery is in progress."),
     SUPERSEDED: WITHDRAWAL_LABELS[SUPERSEDED],
+    EVENT_CANCELLED: WITHDRAWAL_LABELS[EVENT_CANCELLED],
 }
 
 

@@ -295,7 +295,7 @@ class RequestDisplay:
         if self._delivery is not None:
             options = self._config.format_options_at(self._delivery.created_at.timestamp())
             message_id = get_traits(options.format).get_message_id(
-                attempt.event_id, attempt.event_type, self._config.public_id, self._delivery.pk
+                attempt.event_id, attempt.event_type, self._config.public_id
             )
         # If the body is not available, the media type is known only for the default format, `envelope`.
         placeholder_content = Content(b"") if self._endpoint.format == "envelope" else Content(b"", "")

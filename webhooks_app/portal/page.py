@@ -83,6 +83,7 @@ RESULT_MESSAGES: Final = {
     "test_queued": _("The test event is waiting for your consumer."),
     "refused": _("The event was resent, but the attempt failed."),
     "replayed": _("The deliveries are queued and will be retried if they fail."),
+    "none_selected": _("Select the deliveries to replay."),
     "queued": _("The event is queued and will be retried if it fails."),
     "restored": _(
         "Your unsaved input was restored, except for secrets. Review it and submit the form again."
@@ -92,7 +93,7 @@ RESULT_MESSAGES: Final = {
         "The link is for another account. To open that account, log out and request a new link."
     ),
 }
-WARNING_RESULTS: Final = {"refused", "restored", "link_ignored", "page_ignored"}
+WARNING_RESULTS: Final = {"refused", "none_selected", "restored", "link_ignored", "page_ignored"}
 
 # The menu item to highlight on each page. All other pages highlight "webhooks".
 _MENU_ITEM_BY_URL_NAME: Final = {

@@ -9,7 +9,7 @@ from django.utils import timezone
 from django.utils.translation import gettext
 
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..actions.access.visible import get_endpoint, get_job
+from ..actions.access.visible import get_endpoint, get_job, not_found
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import list_missed_events
 from ..actions.deliveries.search import get_readable_event_ids
@@ -19,6 +19,7 @@ from ..conf.routing import reverse_url
 from ..core.counts import LowerBound
 from ..exceptions import ActionError
 from ..models import Job
+from ..ops.jobs import get_total
 from ..pages import texts
 from ..pages.forms import add_action_errors
 from ..pages.jobs import build_progress_context
@@ -115,13 +116,25 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show the progress of a recovery job. A POST request cancels the job."""
     job = get_job(actor, id)
+    if job.kind not in (Job.Kind.RECOVER, Job.Kind.BULK_RETRY):
+        raise not_found("job_not_found")
     if request.method == "POST":
         cancel_job(actor, job)
         return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
     name = texts.get_endpoint_names(job.endpoint).label if job.endpoint else ""
     context = build_progress_context(request, job, partner_id=get_partner_id(actor))
-    title = gettext("Recovering events") if context["live"] else _describe_end(job)
-    return render(request, "recovery", job=job, name=name, title=title, endpoint=job.endpoint, **context)
+    is_recovering = context["live"] and not context["report"].unfinished
+    title = gettext("Recovering events") if is_recovering else _describe_end(job)
+    return render(
+        request,
+        "recovery",
+        job=job,
+        name=name,
+        title=title,
+        total=get_total(job),
+        endpoint=job.endpoint,
+        **context,
+    )
 
 
 def _describe_end(job: Job) -> str:

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.shortcuts import redirect
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
@@ -17,8 +16,7 @@ from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..actions.deliveries.send_event import send_event
 from ..conf.routing import reverse_url
 from ..core.ids import parse_delivery_id
-from ..core.text.texts import translatable
-from ..exceptions import ActionError, Conflict, InvalidRequest
+from ..exceptions import ActionError, Conflict
 from ..models import Endpoint
 from ..pages import texts
 from ..pages.deliveries import STATUS_LABELS
@@ -33,10 +31,9 @@ from .page import customer_view, render
 # Values of the `status` argument of `replay()`.
 _STATUS_UNDELIVERED: Final = "dead"
 _STATUS_RETRYING: Final = "failed"
-# Maps the delivery list's `state` filter to a `status`. The held and waiting states have no equivalent.
+# Maps the delivery list's `state` filter to a `status`. The other states have no equivalent.
 _STATUS_BY_STATE: Final = {
     "failed": _STATUS_UNDELIVERED,
-    "cancelled": _STATUS_UNDELIVERED,
     "retrying": _STATUS_RETRYING,
     "delivered": "succeeded",
 }
@@ -108,7 +105,7 @@ def replay_selected(
     )
     selected = {row.pk: row for row in rows}
     if not selected:
-        raise InvalidRequest([("id", translatable("Select the deliveries to replay."))])
+        return HttpResponseRedirect(_build_list_url(request, listed_endpoint, done="none_selected"))
     endpoints = {row.endpoint for row in selected.values()}
     for endpoint in endpoints:  # Check all endpoints before queuing anything.
         check_replayable(actor, endpoint)
@@ -141,23 +138,31 @@ def _send_event(request: HttpRequest, actor: Actor, listed_endpoint: Endpoint | 
     result = send_event(actor, get_endpoint(actor, endpoint_id), event)
     if result.skipped:
         return _report_result(request, 0, result.skipped, listed_endpoint)
-    query = request.GET.copy()
-    query.pop("done", None)
-    if result.queued:
-        query["done"] = "queued"
-    return HttpResponseRedirect(f"?{query.urlencode()}")
+    return HttpResponseRedirect(
+        _build_list_url(request, listed_endpoint, done="queued" if result.queued else "")
+    )
 
 
 def _report_result(
     request: HttpRequest, queued_count: int, skipped: Sequence[SkippedEvent], endpoint: Endpoint | None
 ) -> HttpResponse:
-    list_url = (
+    if skipped or not queued_count:
+        list_url = _build_list_url(request, endpoint)
+        return render(
+            request, "replayed", total=queued_count, skipped=describe_skipped(skipped), list_url=list_url
+        )
+    return HttpResponseRedirect(_build_list_url(request, endpoint, done="replayed"))
+
+
+def _build_list_url(request: HttpRequest, endpoint: Endpoint | None, *, done: str = "") -> str:
+    """Return the URL of the delivery list, with the filters that the request's query string has kept."""
+    url = (
         reverse_url("webhooks_portal:webhook", [endpoint.public_id], request=request)
         if endpoint
         else reverse_url("webhooks_portal:deliveries", request=request)
     )
-    if skipped or not queued_count:
-        return render(
-            request, "replayed", total=queued_count, skipped=describe_skipped(skipped), list_url=list_url
-        )
-    return redirect(f"{list_url}?done=replayed")
+    query = request.GET.copy()
+    query.pop("done", None)
+    if done:
+        query["done"] = done
+    return f"{url}?{query.urlencode()}" if query else url

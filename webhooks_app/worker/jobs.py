@@ -4,9 +4,10 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 
-from django.db.models import Min, Q, QuerySet
+from django.db.models import Case, F, Q, QuerySet, When, Window
+from django.db.models.functions import Coalesce, RowNumber
 
-from ..actions.jobs.job import ACTIVE_STATES, build_unclaimed_filter
+from ..actions.jobs.job import ACTIVE_STATES, QUEUE, build_unclaimed_filter
 from ..actions.jobs.runner import run_batch
 from ..conf import current
 from ..db import transactions
@@ -48,20 +49,20 @@ def run_jobs(
 
 
 def _get_next_jobs(alias: str) -> list[int]:
-    """Return the oldest unclaimed job of each owner, least recently run first.
+    """Return the next unclaimed job of each queue, least recently run first.
 
-    Broadcasts count as a separate owner, so that the platform's erasures and recoveries do not wait for them.
-    A broadcast also waits for an earlier one that is claimed, so that tenants get them in order.
+    Erasures and withdrawals concern different customers, so those of one queue take turns. Other jobs run
+    oldest first, which keeps their events in order. A broadcast also waits for a claimed earlier one.
     """
     is_broadcast = Q(kind=Job.Kind.BROADCAST)
     broadcasts = Job.objects.using(alias).filter(is_broadcast, state__in=ACTIVE_STATES).order_by("pk")
     jobs = _get_unclaimed_jobs(alias).filter(~is_broadcast | Q(pk__in=broadcasts.values("pk")[:1]))
-    jobs = jobs.annotate(is_broadcast=is_broadcast)
-    first = jobs.order_by().values("tenant_id", "partner_id", "is_broadcast").annotate(first=Min("pk"))
-    job_ids = list(first.values_list("first", flat=True)[:MAX_JOBS_PER_ROUND])
     # For an unclaimed job, `claimed_until` is when its last batch ended.
-    rows = Job.objects.using(alias).filter(pk__in=job_ids).values_list("claimed_until", "pk")
-    return [pk for _, pk in sorted((until.timestamp() if until else 0.0, pk) for until, pk in rows)]
+    idle_since = Coalesce("claimed_until", "created_at")
+    turn = Case(When(kind__in=(Job.Kind.ERASE, Job.Kind.WITHDRAW), then=idle_since))
+    place = Window(RowNumber(), partition_by=["tenant_id", "partner_id", QUEUE], order_by=[turn, "pk"])
+    first = jobs.alias(place=place).filter(place=1).order_by(F("claimed_until").asc(nulls_first=True), "pk")
+    return list(first.values_list("pk", flat=True)[:MAX_JOBS_PER_ROUND])
 
 
 def _get_unclaimed_jobs(alias: str) -> QuerySet[Job]:

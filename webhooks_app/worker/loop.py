@@ -238,7 +238,7 @@ class Worker:
     def _release_finished_groups(self) -> None:
         for endpoint, group in self._recorder.take_finished_groups():
             self._capacity.release(endpoint, count_extra_bytes(endpoint, group))
-            self._bulk_in_flight -= group[0].priority == BULK
+            self._bulk_in_flight -= group[0].priority == BULK and endpoint.needs_bulk_slots
 
     def _run_pass(self, due_ids: set[int]) -> None:
         """Run a pass. If only new events have woken the worker, it needs no poll."""
@@ -402,7 +402,7 @@ class Worker:
             for group in lease.groups:
                 endpoint = lease.endpoints[group[0].endpoint_id]
                 self._capacity.acquire(endpoint, count_extra_bytes(endpoint, group))
-                self._bulk_in_flight += group[0].priority == BULK
+                self._bulk_in_flight += group[0].priority == BULK and endpoint.needs_bulk_slots
             for steps in in_flight.iter_send_steps(self.is_stopping):
                 self.senders.submit(steps)
         # Another process may have slots for an owner that has used up its share in this one.

@@ -125,8 +125,8 @@ class EligibleEvents:
 
     def build_key_filter(self, period: Period) -> Q:
         """Return a filter that keeps a query for a period from reading the events of all other periods."""
-        if self._endpoint.scope != "platform":  # The index of the tenant or partner has the time.
-            return Q()
+        if self._endpoint.scope != "platform":
+            return period.build_owner_index_filter()
         return EventKeys(self._alias, period).build_filter()
 
     def matches(self, event: Event) -> bool:

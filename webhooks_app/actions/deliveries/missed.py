@@ -51,13 +51,18 @@ class TimeRange(Period):
 
     @classmethod
     def clamp_to_retention(
-        cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None
+        cls,
+        eligible: EligibleEvents,
+        since: datetime | None,
+        until: datetime | None,
+        *,
+        by_emission: bool = True,
     ) -> TimeRange:
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
         if since is not None and since > eligible.retention_cutoff:
-            return cls(since=since, until=until, due_by=eligible.now)
+            return cls(since=since, until=until, due_by=eligible.now, by_emission=by_emission)
         # If a retention period is shortened, a delayed event can be missed before it is due.
-        return cls(since=eligible.retention_cutoff, until=until, due_by=None)
+        return cls(since=eligible.retention_cutoff, until=until, due_by=None, by_emission=by_emission)
 
 
 def filter_missed(
@@ -195,7 +200,8 @@ def list_missed_events(
     now = transactions.db_now(alias)
     retention = load_retention(alias, keep_on_error=True)
     eligible = EligibleEvents(alias, current, now, partner_id=get_partner_id(actor), retention=retention)
-    time_range, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
+    time_range = TimeRange.clamp_to_retention(eligible, since, until, by_emission=False)
+    position = _parse_cursor(cursor)
     with limit_query_time(actor, "since"):
         found, next_position = _find_page(current, eligible, time_range, position, limit=limit)
     delivery_pks = {

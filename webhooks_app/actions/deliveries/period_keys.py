@@ -91,11 +91,11 @@ class EventKeys:
         period = self.period
         if self.has_due_events:
             return period.build_event_filter()
-        return period.build_range_filter(period.event_column)
+        return period.build_time_filter()
 
     def _build_outlier_filter(self) -> Q:
         period = self.period
-        is_out_of_order = IS_OUT_OF_ORDER & period.build_range_filter(period.event_column)
+        is_out_of_order = IS_OUT_OF_ORDER & period.build_time_filter()
         if self.has_due_events and period.since:
             return is_out_of_order | period.build_due_event_filter()
         return is_out_of_order

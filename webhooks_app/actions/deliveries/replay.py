@@ -14,7 +14,7 @@ from django.db import transaction
 
 from ... import conf
 from ...core.ids import EVENT_ID
-from ...core.states import PENDING, SUPERSEDED
+from ...core.states import EVENT_CANCELLED, PENDING, SUPERSEDED
 from ...db import transactions
 from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
@@ -54,6 +54,7 @@ SKIP_REASONS = (
     "is_copy",
     "delivery_in_flight",
     SUPERSEDED,
+    EVENT_CANCELLED,
 )
 
 
@@ -109,6 +110,8 @@ def _find_skip_reason(event: Event | None, eligible: EligibleEvents) -> str:
         return "event_not_found"
     if event.replay_of is not None:
         return "is_copy"
+    if event.cancelled_at is not None:
+        return EVENT_CANCELLED
     return "event_unavailable" if eligible.matches(event) else "not_subscribed"
 
 
@@ -147,7 +150,7 @@ def replay(
         event_ids: Up to 100 event IDs.
         since, until: Instead of IDs, the period in which up to 1,000 events occurred or became due,
             excluding `until`.
-        status: Restricts the range to deliveries that are `dead` (finished and never delivered), `failed`
+        status: Restricts the range to deliveries that are `dead` (failed and never delivered), `failed`
             (pending after a failed attempt) or `succeeded` (delivered at least once).
         event_type: Restricts the range to events of this type.
         to: Send the events to this endpoint instead. It must be in the same environment. Its scope, filters

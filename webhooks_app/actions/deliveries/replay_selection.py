@@ -11,7 +11,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from ...core.ids import EVENT_ID
 from ...core.matching.subscriptions import EVENT_TYPE
-from ...core.states import PENDING, UNDELIVERED_STATES, WITHDRAWAL_REASONS
+from ...core.states import FAILED_STATES, PENDING
 from ...core.text.texts import translatable
 from ...db.transactions import db_now
 from ...exceptions import InvalidRequest
@@ -29,11 +29,10 @@ MAX_FILTERED_EVENTS = 20_000
 SAME, NEW = "same", "new"
 
 # Delivery filters for the `status` argument. Despite its name, "failed" selects pending deliveries whose last
-# attempt failed. "dead" selects deliveries that finished without ever succeeding, unless they were withdrawn.
-# An event without a delivery matches none of the filters.
+# attempt failed. "dead" selects deliveries that failed permanently and never succeeded. An event without
+# a delivery matches none of the filters.
 STATUSES = {
-    "dead": Q(state__in=[str(state) for state in UNDELIVERED_STATES], first_delivered_at__isnull=True)
-    & ~Q(last_error__in=WITHDRAWAL_REASONS),
+    "dead": Q(state__in=FAILED_STATES, first_delivered_at__isnull=True),
     "failed": Q(state=PENDING, attempts__gt=0) & ~Q(last_error=""),
     "succeeded": Q(first_delivered_at__isnull=False),
 }

@@ -4,6 +4,7 @@ Some formats send IDs that are hashes, and trace IDs have no index. Such an ID i
 deliveries for a limited time. Each kind of ID is looked for only if the text has its form.
 """
 
+import hashlib
 import json
 import re
 from collections import defaultdict
@@ -91,8 +92,11 @@ def _scan(endpoints: QuerySet[Endpoint], matcher: _Matcher) -> ScanResult:
 
 
 def _match_message_id(text: str, deliveries: QuerySet[Delivery]) -> Iterator[int]:
-    for pk, endpoint_id, event_type in deliveries.values_list("pk", "endpoint__public_id", "event__type"):
-        if message_id(endpoint_id, pk, event_type) == text:
+    rows = deliveries.values_list("pk", "endpoint__public_id", "event__public_id", "event__type")
+    for pk, endpoint_id, event_id, event_type in rows:
+        # Stored deliveries may have been sent with a hash of their primary key.
+        key_hash = hashlib.sha256(f"{endpoint_id} {pk}".encode()).hexdigest()[:32]
+        if message_id(endpoint_id, event_id, event_type) == text or text.endswith(key_hash):
             yield pk
 
 

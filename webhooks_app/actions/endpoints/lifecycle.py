@@ -37,6 +37,8 @@ from .change import (
 from .declarations import erase_fields
 from .owner import build_earlier_events_error, get_configuring_partner_id, would_block_earlier_events
 
+FAILING = EndpointState.DisabledReason.FAILING
+MANUAL = EndpointState.DisabledReason.MANUAL
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED
 URL_CHANGED = EndpointState.DisabledReason.URL_CHANGED
 # An endpoint that is disabled for one of these reasons can only be enabled by a successful test.
@@ -127,7 +129,10 @@ def enable_locked(
 
 
 def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endpoint:
-    """Disable an endpoint. If it is already disabled, it keeps its original reason.
+    """Disable an endpoint.
+
+    If it is already disabled, it keeps its reason, except that `manual` replaces `failing`. A recovery of all
+    endpoints then does not enable it.
 
     Raises:
         InvalidRequest: The reason is unknown.
@@ -138,14 +143,19 @@ def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endp
     if reason not in EndpointState.DisabledReason.values:
         raise InvalidRequest([("reason", f"must be one of {', '.join(EndpointState.DisabledReason.values)}")])
     with locked_endpoint(actor, endpoint) as (current, state):
+        details = {"reason": reason}
         if not state.enabled:
-            return current
+            if state.disabled_reason != FAILING or reason != MANUAL:
+                return current
+            details["disabled_reason"] = FAILING.value
         alias = conf.current().DATABASE
         now = transactions.db_now(alias)
-        disabled_state = {"enabled": False, "disabled_reason": reason, "disabled_at": now}
+        # A catch-up starts at `disabled_at`, so an earlier time is kept.
+        disabled_at = now if state.enabled else state.disabled_at
+        disabled_state = {"enabled": False, "disabled_reason": reason, "disabled_at": disabled_at}
         change_state(alias, state, disabled_state, new_generation=True)
         change_endpoint(alias, current, now)
-        audit.record(actor, "webhook.disabled", current, details={"reason": reason}, now=now)
+        audit.record(actor, "webhook.disabled", current, details=details, now=now)
     return current
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from django.db.models import Max, Q, QuerySet
 
 from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
-from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
+from ...core.states import CANCELLED, ERRORS, PENDING, UNDELIVERED_STATES, WITHDRAWAL_REASONS
 from ...db import transactions
 from ...db.key_ranges import find_next_key, scan_key_ranges
 from ...db.tenancy import load_retention
@@ -25,7 +25,6 @@ from ..access.visible import (
     visible_endpoints,
 )
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
-from ..deliveries.missed import RECOVERABLE_STATES
 from ..deliveries.periods import Period
 from ..deliveries.replay_selection import STATUSES as REPLAY_STATUSES
 from ..deliveries.replay_selection import check_time_range
@@ -35,8 +34,9 @@ from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
 from .queue_batch import lock_orderings, queue_batch
 
-_DEFAULT_STATUS_FILTER = Q(
-    state__in=[str(state) for state in RECOVERABLE_STATES], first_delivered_at__isnull=True
+# A job stores `dead` as None. In a stored job, `dead` also selects the deliveries that a person canceled.
+_STORED_DEAD_FILTER = Q(state__in=sorted(UNDELIVERED_STATES), first_delivered_at=None) & ~Q(
+    last_error__in=WITHDRAWAL_REASONS
 )
 _EMPTY_FILTERS: Mapping[str, Any] = dict.fromkeys(("status", "error", "event_type", "since", "until"))
 _COLUMNS = ("endpoint_id", "state", "lane", *(f"event__{name}" for name in EVENT_COLUMNS))
@@ -44,6 +44,8 @@ STATUSES: Mapping[str, Q] = {
     "dead": REPLAY_STATUSES["dead"],
     "failed": REPLAY_STATUSES["failed"],
     **{str(state): Q(state=str(state)) for state in sorted(UNDELIVERED_STATES)},
+    # The deliveries of a withdrawn or erased event are canceled too, but can never be sent.
+    str(CANCELLED): Q(state=CANCELLED, event__cancelled_at=None, event__erased_at=None),
 }
 
 
@@ -65,11 +67,11 @@ def bulk_retry(
 
     Args:
         endpoint: Select only this endpoint's deliveries. The default is all of the actor's endpoints.
-        status: `dead` (finished and never delivered), `failed` (pending after a failed attempt) or a final
-            state. The default is `dead` without canceled deliveries.
+        status: `dead` (failed and never delivered), `failed` (pending after a failed attempt) or a final
+            state. The default is `dead`.
         error: Select only deliveries whose last error has this code.
         event_type: Select only events of this type.
-        since, until: The period in which the events occurred or became due, excluding `until`.
+        since, until: The period in which the events were emitted or became due, excluding `until`.
 
     Raises:
         InvalidRequest: A value is invalid, or more than a million deliveries match.
@@ -115,6 +117,8 @@ def _prepare_selection(actor: Actor, endpoint: Endpoint | None, filters: Mapping
     require_event_type_permissions(actor, _get_requested_patterns(current, filters["event_type"]))
     params: dict[str, Any] = {
         **filters,
+        "status": None if filters["status"] == "dead" else filters["status"],
+        "by_emission": True,
         "webhook_id": current and current.public_id,
         "since": filters["since"] and filters["since"].isoformat(),
         "until": filters["until"] and filters["until"].isoformat(),
@@ -165,7 +169,8 @@ def _get_scoped_deliveries(actor: Actor, endpoint: Endpoint | None) -> QuerySet[
 
 
 def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> QuerySet[Delivery]:
-    rows = rows.filter(STATUSES[params["status"]] if params["status"] else _DEFAULT_STATUS_FILTER)
+    status = params["status"]
+    rows = rows.filter(_STORED_DEAD_FILTER if status == "dead" else STATUSES[status or "dead"])
     if params["error"]:
         rows = rows.filter(last_error=params["error"])
     if params["event_type"]:
@@ -178,6 +183,7 @@ def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> Query
         since=parse_time_param(params, "since"),
         until=parse_time_param(params, "until"),
         due_by=transactions.db_now(rows.db),
+        by_emission=params.get("by_emission", False),
     )
     return rows.filter(period.build_delivery_filter())
 

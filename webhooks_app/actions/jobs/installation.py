@@ -32,11 +32,9 @@ def require_all_customers(actor: Actor, permission: str = WEBHOOKS_REPLAY) -> No
         )
 
 
-def check_period(since: object, until: object, emitted: object, errors: ErrorCollector) -> None:
+def check_period(since: object, until: object, errors: ErrorCollector) -> None:
     """Validate a period that must have started, and collect any errors."""
     check_time_range(since, until, errors)
-    if not isinstance(emitted, bool):
-        errors.add("emitted", "must be True or False")
     if since is None:
         errors.add("since", "is required")
     elif isinstance(since, datetime) and since.utcoffset() is not None and since > timezone.now():

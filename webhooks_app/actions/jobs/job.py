@@ -11,13 +11,13 @@ from datetime import datetime
 from typing import Any, Protocol
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import Case, F, Q, QuerySet, Value, When
 
 from ... import conf
 from ...core.text.texts import translatable
 from ...db import transactions
 from ...db.transactions import Tx
-from ...exceptions import Conflict, InvalidRequest
+from ...exceptions import Conflict, InvalidRequest, PermissionDenied
 from ...models import Endpoint, Job
 from ...pipeline import publisher
 from ...pipeline.emitting.quotas import ROW_BYTES
@@ -36,8 +36,17 @@ from ..access.quotas import charge
 from ..access.visible import get_job
 
 ACTIVE_STATES = (Job.State.QUEUED, Job.State.RUNNING)
+# How long a worker's claim on a job lasts. It must exceed the longest batch. If the worker dies, the job
+# waits this long.
+CLAIM_SECONDS = 60.0
 # The maximum number of rows that a recovery or bulk retry can select.
 MAX_TOTAL = 1_000_000
+# A job has this parameter if its total is a lower bound. The value is the scope that pays for the rest.
+UNCOUNTED = "uncounted"
+# Each owner has a queue for each of these kinds, and one for all other jobs. The queues take turns.
+QUEUE = Case(
+    When(kind__in=(Job.Kind.BROADCAST, Job.Kind.ERASE, Job.Kind.WITHDRAW), then=F("kind")), default=Value("")
+)
 _NO_DETAILS: Mapping[str, Any] = {}
 
 
@@ -54,11 +63,7 @@ def cancel_job(actor: Actor, job: Job) -> Job:
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
     current = get_job(actor, job.public_id)
-    is_protected = current.kind in (Job.Kind.ERASE, Job.Kind.WITHDRAW)
-    if is_protected or (current.environment is None and actor.environment is not None):
-        require_operator(actor)
-    if is_protected:
-        require_django_permissions(actor, {CHANGE_JOB})
+    _require_may_cancel(actor, current)
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
         rows = Job.objects.filter(pk=current.pk, state__in=ACTIVE_STATES)
@@ -82,6 +87,23 @@ def cancel_job(actor: Actor, job: Job) -> Job:
             fix="Only queued or running jobs can be cancelled.",
         )
     return current
+
+
+def may_cancel_job(actor: Actor, job: Job) -> bool:
+    """Return whether the job is unfinished, and the actor has the permissions for `cancel_job()`."""
+    try:
+        _require_may_cancel(actor, job)
+    except PermissionDenied:
+        return False
+    return actor.may(WEBHOOKS_REPLAY) and job.state in ACTIVE_STATES
+
+
+def _require_may_cancel(actor: Actor, job: Job) -> None:
+    is_protected = job.kind in (Job.Kind.ERASE, Job.Kind.WITHDRAW)
+    if is_protected or (job.environment is None and actor.environment is not None):
+        require_operator(actor)
+    if is_protected:
+        require_django_permissions(actor, {CHANGE_JOB})
 
 
 def clear_erasure_criteria(jobs: QuerySet[Job]) -> None:

@@ -3,11 +3,11 @@
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from django.db.models import F
+from django.db.models import F, Q
 
-from ...core.states import SUPERSEDED
+from ...core.states import CANCELLED, PENDING, SUPERSEDED
 from ...db.transactions import Tx
-from ...models import Endpoint, Job
+from ...models import Delivery, Endpoint, Job
 from ...models.delivery import BULK
 from ...pipeline.delays.release import find_superseded, withdraw_superseded
 from ...pipeline.deliveries import requeue
@@ -36,6 +36,8 @@ def queue_batch(tx: Tx, job: Job, endpoint_id: int, items: Sequence[QueueItem], 
     Events that debouncing discards are added to the job's `superseded` instead. They include those that an
     earlier batch queued, so the result can be negative.
     """
+    changed_ids = _find_changed(tx, job, items)
+    items = [item for item in items if item.delivery_id not in changed_ids]
     event_ids = [item.event_id for item in items]
     superseded = find_superseded(tx, endpoint_id, event_ids, now, job_start=job.started_at)
     discarded = [item for item in items if item.event_id in superseded.event_ids]
@@ -50,3 +52,15 @@ def queue_batch(tx: Tx, job: Job, endpoint_id: int, items: Sequence[QueueItem], 
     queued = requeue.restart(tx, endpoint_id, existing, now, priority=BULK)
     queued += requeue.queue(tx, endpoint_id, kept, priority=BULK, now=now)
     return queued - len(replaced_ids)
+
+
+def _find_changed(tx: Tx, job: Job, items: Sequence[QueueItem]) -> set[int]:
+    """Return the deliveries that were queued or canceled since the job was requested, as by another job."""
+    is_requeued = Q(started_at__gt=job.created_at)
+    is_untried = Q(state=PENDING, started_at__isnull=False, step=0, deferrals=0)
+    is_cancelled = Q(state=CANCELLED, finished_at__gt=job.created_at)
+    delivery_ids = [item.delivery_id for item in items if item.delivery_id is not None]
+    rows = Delivery.objects.using(tx.alias).filter(pk__in=delivery_ids)
+    # As a condition, the states would let the planner choose one of their indexes.
+    flags = rows.annotate(is_changed=is_requeued | is_untried | is_cancelled).values_list("pk", "is_changed")
+    return {pk for pk, is_changed in flags if is_changed}

@@ -43,14 +43,12 @@ from ..endpoints.change import check_enabled
 from ..endpoints.fields import ErrorCollector
 from ..retention.erase_outbox import wait_for_fan_outs
 from . import job as jobs
-from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
+from .job import BATCH_SIZE, UNCOUNTED, BatchResult, JobBatch, parse_time_param
 from .queue_batch import lock_orderings, queue_batch
 from .rows import save_params
 
 # The final state of deliveries that become due while their endpoint is disabled.
 CATCH_UP_STATES = (DEAD_LETTERED,)
-# A job has this parameter if its total is a lower bound. The value is the scope that pays for the rest.
-UNCOUNTED = "uncounted"
 
 
 def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> Job:
@@ -66,7 +64,7 @@ def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetim
     job's `total` starts as a lower bound, and rises as the job finds more.
 
     Args:
-        since: The earliest `occurred_at`. Earlier delayed events are included if they became due in the
+        since: The earliest time of emission. Earlier delayed events are included if they became due in the
             range.
         until: The exclusive end of the range. By default, all events recorded so far are included.
 
@@ -110,7 +108,7 @@ def count_from_earliest(endpoint: Endpoint) -> int:
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
     """Return how many events `catch_up` would queue, and whether it would omit any missed events.
 
-    A catch-up omits events that occurred before `since`, have expired, were erased or may be past their
+    A catch-up omits events that were emitted before `since`, have expired, were erased or may be past their
     retention period. Call this outside a transaction.
 
     Raise InvalidRequest if there are too many events for one job, or TooManyRequests if too many searches are
@@ -123,6 +121,8 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
         time_range = TimeRange.clamp_to_retention(eligible, since, None)
+        if since is not None:
+            events = events.filter(eligible.build_key_filter(time_range))
         events = filter_missed(events, endpoint, time_range, states=CATCH_UP_STATES)
         return jobs.count_rows(eligible.exclude_filtered(events), "since")
 
@@ -248,6 +248,7 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
         params={
             "since": time_range.since.isoformat(),
             "until": time_range.until and time_range.until.isoformat(),
+            "by_emission": True,
             "last": max_event_pk or 0,
             "partner_id": get_partner_id(actor),
             **uncounted,
@@ -301,7 +302,10 @@ class RecoverSteps:
         eligible = EligibleEvents(alias, endpoint, now, partner_id=partner_id)
         # The start of the range may have passed the retention cutoff since the job was created.
         time_range = TimeRange.clamp_to_retention(
-            eligible, parse_time_param(job.params, "since"), parse_time_param(job.params, "until")
+            eligible,
+            parse_time_param(job.params, "since"),
+            parse_time_param(job.params, "until"),
+            by_emission=job.params.get("by_emission", False),
         )
         rows = eligible.select_unexpired().filter(
             has_payload(), _build_disabled_filter(endpoint, disabled_at) if disabled_at else Q()

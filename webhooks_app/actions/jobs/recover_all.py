@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from typing import Final
 
-from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models import OuterRef, Q, QuerySet, Subquery
 
 from ... import conf
 from ...core.counts import LowerBound
@@ -41,7 +41,7 @@ from ..endpoints.lifecycle import enable_locked, has_partner_changed
 from ..retention.erase_outbox import wait_for_fan_outs
 from . import job as jobs
 from .installation import check_period, require_all_customers
-from .job import BatchResult, JobBatch
+from .job import UNCOUNTED, BatchResult, JobBatch
 from .queue_batch import lock_orderings, queue_batch
 from .recover import find_missed_batch
 from .rows import save_params
@@ -62,7 +62,6 @@ class Recovery:
         enabled: The endpoints that are enabled.
         still_disabled: The endpoints that were disabled as failing in the period, and that stay disabled.
         job: The job, or None if the events were only counted.
-        left_out: In a preview, the further deliveries that selecting by the time of emission would queue.
     """
 
     deliveries: int
@@ -70,11 +69,10 @@ class Recovery:
     enabled: int
     still_disabled: int
     job: Job | None = None
-    left_out: int = 0
 
 
 def preview_recovery(
-    actor: Actor, *, since: datetime, enable: bool, emitted: bool = False, max_seconds: float = math.inf
+    actor: Actor, *, since: datetime, enable: bool, max_seconds: float = math.inf
 ) -> Recovery:
     """Count what `start_recovery()` would do, with a few queries for each affected endpoint.
 
@@ -86,7 +84,7 @@ def preview_recovery(
     """
     require_all_customers(actor)
     errors = ErrorCollector()
-    check_period(since, None, emitted, errors)
+    check_period(since, None, errors)
     if not isinstance(enable, bool):
         errors.add("enable", "must be True or False")
     errors.raise_if_any()
@@ -94,15 +92,11 @@ def preview_recovery(
     now = transactions.db_now(alias)
     retention = load_retention(alias)
     deadline = time.monotonic() + max_seconds
-    is_backdated = Q(recorded_at__gte=since) & ~Period(since=since, due_by=now).build_event_filter()
-    # No index has `recorded_at`, so this filter keeps each endpoint's query from reading its whole history.
-    is_recent = EventKeys(alias, _build_period(since, emitted=True)).build_filter()
-    backdated = Event.objects.using(alias).filter(is_recent, is_backdated)
-    backdated_tenants = set() if emitted else set(backdated.values_list("tenant_id", flat=True).distinct())
-    is_in_period = is_recent if emitted else EventKeys(alias, _build_period(since, emitted)).build_filter()
-    affected = _find_affected(alias, since, is_in_period | is_recent)
+    period = Period(since=since, due_by=None, by_emission=True)
+    is_in_period = EventKeys(alias, period).build_filter()
+    affected = _find_affected(alias, since, is_in_period)
     candidates = _select_unpaused().filter(Q(state__enabled=True) | _build_failed_filter(since))
-    delivery_count = endpoint_count = enabled_count = left_out = 0
+    delivery_count = endpoint_count = enabled_count = 0
     is_complete = True
     for endpoint in _load_endpoints(candidates, sorted(affected)):
         if not endpoint.state.enabled:
@@ -113,21 +107,18 @@ def preview_recovery(
         if not is_complete:
             continue
         eligible = EligibleEvents(alias, endpoint, now, retention=retention)
-        owed = _select_owed(eligible, endpoint, since, emitted)
-        if emitted or endpoint.scope == "platform":  # Other queries use the index of a tenant or partner.
-            owed = owed.filter(is_in_period)
-        if backdated_tenants and (not endpoint.tenant_id or endpoint.tenant_id in backdated_tenants):
-            others = _select_owed(eligible, endpoint, since, emitted=True).filter(is_recent, is_backdated)
-            left_out += eligible.exclude_filtered(others).count()
+        owed = _select_owed(eligible, endpoint, since, by_emission=True)
+        owed = owed.filter(
+            is_in_period if endpoint.scope == "platform" else period.build_owner_index_filter()
+        )
         count = eligible.exclude_filtered(owed).count()
         delivery_count += count
         endpoint_count += count > 0
     if not is_complete:
         delivery_count = LowerBound(delivery_count)
         endpoint_count = LowerBound(endpoint_count)
-        left_out = LowerBound(left_out) if backdated_tenants else 0
     still_disabled = _count_failed(since) - enabled_count
-    return Recovery(delivery_count, endpoint_count, enabled_count, still_disabled, left_out=left_out)
+    return Recovery(delivery_count, endpoint_count, enabled_count, still_disabled)
 
 
 def _load_endpoints(rows: QuerySet[Endpoint], ids: Sequence[int]) -> Iterator[Endpoint]:
@@ -151,29 +142,29 @@ def _find_affected(alias: str, since: datetime, is_in_period: Q) -> set[int]:
     }
 
 
-def start_recovery(actor: Actor, *, since: datetime, enable: bool, total: int, emitted: bool = False) -> Job:
+def start_recovery(actor: Actor, *, since: datetime, enable: bool, total: int) -> Job:
     """Create the job. It is safe to repeat a recovery.
 
     Args:
         enable: Also enable the endpoints that have been disabled as failing since that time.
         total: The number of deliveries from `preview_recovery()`, which also validates the arguments.
-        emitted: Select the events that were emitted since that time, whenever they occurred.
     """
     require_all_customers(actor)
-    selection = {"emitted_since" if emitted else "since": since.isoformat(), "enable": enable}
+    selection = {"emitted_since": since.isoformat(), "enable": enable}
+    uncounted = {UNCOUNTED: [actor.scope, actor.scope_id]} if isinstance(total, LowerBound) else {}
     return jobs.create_job(
         actor,
         Job.Kind.RECOVER_ALL,
         endpoint=None,
         total=int(total),
-        params={**selection, "position": asdict(_Position(is_enabling=enable))},
+        params={**selection, **uncounted, "position": asdict(_Position(is_enabling=enable))},
         action="installation.recovery_begun",
         details=selection,
     )
 
 
 def read_recovery(job: Job) -> Recovery:
-    """Return the result of a job that has succeeded."""
+    """Return what a job has done so far. `still_disabled` is 0 unless it has succeeded."""
     position = _Position(**job.params["position"])
     return Recovery(job.done, position.endpoints, position.enabled, position.still_disabled, job)
 
@@ -198,7 +189,7 @@ def _may_enable(alias: str, endpoint: Endpoint, now: datetime) -> bool:
 
 
 def _select_owed(
-    eligible: EligibleEvents, endpoint: Endpoint, since: datetime, emitted: bool
+    eligible: EligibleEvents, endpoint: Endpoint, since: datetime, *, by_emission: bool
 ) -> QuerySet[Event]:
     """Return the events that the job queues at an endpoint that is enabled, or about to be."""
     state = endpoint.state
@@ -214,11 +205,10 @@ def _select_owed(
         else:
             is_owed &= ~Q(fanned_out_at__range=(start, end))
             has_failed &= ~Q(finished_at__range=(start, end))
-    time_range = TimeRange.clamp_to_retention(eligible, since, None)
     return filter_missed(
         eligible.select_unexpired().filter(has_payload()),
         endpoint,
-        replace(time_range, since=since, event_column="recorded_at") if emitted else time_range,
+        TimeRange.clamp_to_retention(eligible, since, None, by_emission=by_emission),
         states=RECOVERABLE_STATES,
         due_after=eligible.now + MIN_RETRY_DELAY,
         only_failed=has_failed,
@@ -230,16 +220,23 @@ def _list_downtimes(
     endpoint: Endpoint, since: datetime, now: datetime
 ) -> list[tuple[datetime, datetime, bool]]:
     """Return the start and the end of each period of downtime, and whether its reason was `failing`."""
-    # The audit entry that ended a period has its reason.
-    ending = AuditEntry.objects.filter(
-        target_type="webhook",
-        target_id=endpoint.public_id,
-        action="webhook.enabled",
-        created_at=OuterRef("until"),
+    entries = AuditEntry.objects.filter(target_type="webhook", target_id=endpoint.public_id)
+    # The audit log has the time at which the reason `failing` ended: the endpoint was enabled, or a person
+    # disabled it too.
+    endings = entries.filter(
+        action__in=("webhook.enabled", "webhook.disabled"),
+        created_at__gte=OuterRef("since"),
+        created_at__lte=OuterRef("until"),
         details__disabled_reason=FAILING,
-    )
-    past = Downtime.objects.filter(endpoint=endpoint, until__gte=since).annotate(is_failing=Exists(ending))
-    periods = list(past.values_list("since", "until", "is_failing"))
+    ).exclude(action="webhook.enabled", created_at__lt=OuterRef("until"))
+    past = Downtime.objects.filter(endpoint=endpoint, until__gte=since)
+    past = past.annotate(failing_until=Subquery(endings.order_by("-created_at").values("created_at")[:1]))
+    periods = []
+    for start, end, failing_until in past.values_list("since", "until", "failing_until"):
+        if failing_until is not None:
+            periods.append((start, failing_until, True))
+        if failing_until != end:
+            periods.append((failing_until or start, end, False))
     if not endpoint.state.enabled:
         periods.append((endpoint.state.disabled_at or since, now, True))
     return periods
@@ -285,7 +282,6 @@ class RecoverAllSteps:
     def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next endpoints to enable, or the next events of one endpoint."""
         since = _read_since(job)
-        emitted = "emitted_since" in job.params
         position = _Position(**job.params["position"])
         cursor = job.cursor + 1
         if position.is_enabling:
@@ -295,7 +291,7 @@ class RecoverAllSteps:
                 position, is_enabling=bool(failed), after_endpoint=failed[-1].pk if failed else 0
             )
             return _RecoveryBatch(failed, cursor, is_last=False, position=position)
-        period = _build_period(since, emitted)
+        period = Period(since=since, due_by=None, by_emission="emitted_since" in job.params)
         first, last = position.event_range or _find_event_range(alias, period)
         position = replace(position, event_range=(first, last))
         endpoint, upcoming = _find_next_endpoint(alias, job, period, position.after_endpoint)
@@ -303,7 +299,7 @@ class RecoverAllSteps:
             position = replace(position, still_disabled=_count_failed(since))
             return _RecoveryBatch((), cursor, is_last=True, position=position)
         eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias))
-        owed = _select_owed(eligible, endpoint, since, emitted)
+        owed = _select_owed(eligible, endpoint, since, by_emission=period.by_emission)
         after = position.unfinished[1] if position.unfinished[0] == endpoint.pk else first
         events = find_missed_batch(eligible, endpoint, owed, period, after=after, last=last)
         if events.is_last:
@@ -347,10 +343,6 @@ class RecoverAllSteps:
 
 def _read_since(job: Job) -> datetime:
     return datetime.fromisoformat(job.params.get("emitted_since") or job.params["since"])
-
-
-def _build_period(since: datetime, emitted: bool) -> Period:
-    return Period(since=since, due_by=None, event_column="recorded_at" if emitted else "occurred_at")
 
 
 def _find_event_range(alias: str, period: Period) -> tuple[int, int]:

@@ -21,7 +21,7 @@ class LockedJob:
     """A job whose row this transaction has locked, with the current database time."""
 
     id: int
-    total: int
+    total: int | None
     done: int
     skipped: int
     is_cancelled: bool
@@ -38,7 +38,7 @@ def lock_job(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Lo
         raise ClaimLostError
     is_cancelled = job.cancel_requested_at is not None
     now = transactions.db_now(tx.alias)
-    return LockedJob(job_id, job.total or 0, job.done, job.skipped, is_cancelled, now)
+    return LockedJob(job_id, job.total, job.done, job.skipped, is_cancelled, now)
 
 
 def save_progress(
@@ -69,14 +69,16 @@ def finish_job(
     """Finish a job. If it succeeded, rows that were counted but not processed are reported as skipped."""
     done += locked_job.done
     skipped += locked_job.skipped
+    total = locked_job.total
     if state == "succeeded":
-        skipped = max(skipped, locked_job.total - done)
+        total = total or 0
+        skipped = max(skipped, total - done)
     job = Job.objects.using(tx.alias).filter(pk=locked_job.id)
     job.update(
         state=state,
         done=done,
         skipped=skipped,
-        total=max(locked_job.total, done + skipped),
+        total=None if total is None else max(total, done + skipped),
         error=error,
         finished_at=locked_job.now,
         claimed_until=None,

@@ -27,7 +27,14 @@ from ...pipeline import publisher
 from ..retention.erase_steps import EraseSteps
 from .broadcast import BroadcastSteps
 from .bulk_retry import RetrySteps
-from .job import ACTIVE_STATES, JobBatch, JobSteps, build_unclaimed_filter, clear_erasure_criteria
+from .job import (
+    ACTIVE_STATES,
+    CLAIM_SECONDS,
+    JobBatch,
+    JobSteps,
+    build_unclaimed_filter,
+    clear_erasure_criteria,
+)
 from .recover import RecoverSteps
 from .recover_all import RecoverAllSteps
 from .retry_now import RetryNowSteps
@@ -36,9 +43,6 @@ from .withdraw import WithdrawSteps
 
 logger = logging.getLogger("webhooks_app.jobs")
 
-# How long a worker's claim on a job lasts. It must exceed the longest batch. If the worker dies, the job
-# waits this long.
-CLAIM_SECONDS = 60.0
 # How often `run_until_finished()` polls a job that another worker has claimed.
 CLAIMED_POLL_SECONDS = 0.5
 # How long after its creation a job is retried after temporary errors.

@@ -6,13 +6,13 @@ mark, it leaves the entry pending and cancels the event in its next batch (see `
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from functools import partial
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
-from django.db.models import Case, Count, Max, Min, OuterRef, Q, Subquery, Value, When
+from django.db.models import Case, Count, Max, Min, OuterRef, Q, QuerySet, Subquery, Value, When
 from django.db.models.functions import Coalesce, Left
 from django.db.models.lookups import Exact
 
@@ -30,7 +30,7 @@ from ...db.outbox import skip_if_unavailable
 from ...db.time_keys import find_key_bounds
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidRequest
-from ...models import Delivery, Event, Job, OutboxEntry
+from ...models import Attempt, Delivery, Event, Job, OutboxEntry
 from ...pipeline.delays.withdrawal import withdraw_entries, withdraw_events
 from ..access import audit
 from ..access.actor import EVENTS_WRITE, MAX_ID_LENGTH, Actor
@@ -54,25 +54,34 @@ from .rows import save_params
 DELIVERY_BATCH_SIZE: Final = 5_000
 # How often the job checks whether the requests in flight have finished.
 POLL_INTERVAL_SECONDS: Final = 1.0
+# After an attempt with one of these errors, the receiver may have the event.
+UNCONFIRMED_ERRORS: Final = (
+    "timeout",
+    "reset",
+    "invalid_response",
+    "worker_lost",
+    "receipt_missing",
+    "receipt_mismatch",
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The events that have one of the types or prefix patterns, and that occurred in the period.
+    """The events that have one of the types or prefix patterns, and that were emitted in the period.
 
     Unlike in a recovery, an earlier delayed event does not belong to the period in which it becomes due.
 
     Attributes:
-        emitted: Select the events that were emitted in the period instead, whenever they occurred.
         as_of: Leave out the events that were emitted at or after this time, which is that of a preview.
+        by_emission: False for a stored job that selects by `occurred_at`.
     """
 
     types: Sequence[str]
     since: datetime
     until: datetime | None = None
     tenant_id: str | None = None
-    emitted: bool = False
     as_of: datetime | None = None
+    by_emission: bool = True
 
     @classmethod
     def from_params(cls, params: Mapping[str, Any]) -> Selection:
@@ -80,13 +89,13 @@ class Selection:
         since = datetime.fromisoformat(params.get("emitted_since") or params["since"])
         until = parse_time_param(params, "until")
         as_of = parse_time_param(params, "as_of") if "as_of" in params else None
-        return cls(params["types"], since, until, params["tenant_id"], "emitted_since" in params, as_of)
+        return cls(params["types"], since, until, params["tenant_id"], as_of, "emitted_since" in params)
 
     def to_params(self) -> dict[str, Any]:
         """Serialize the selection for a job or an audit entry."""
         return {
             "types": list(self.types),
-            "emitted_since" if self.emitted else "since": self.since.isoformat(),
+            "emitted_since" if self.by_emission else "since": self.since.isoformat(),
             "until": self.until and self.until.isoformat(),
             "tenant_id": self.tenant_id,
             "as_of": self.as_of and self.as_of.isoformat(),
@@ -110,7 +119,7 @@ class Selection:
         """Return a filter for outbox entries or events."""
         emitted_before = partial(_build_emitted_before_filter, emitted_column)
         condition = self.build_type_filter() & emitted_before(self.as_of)
-        if self.emitted:
+        if self.by_emission:
             return condition & ~emitted_before(self.since) & emitted_before(self.until)
         return condition & self.period.build_range_filter("occurred_at")
 
@@ -141,8 +150,9 @@ class Withdrawal:
             key None stands for the endpoints of partners and the platform.
         unreachable: The aliases of the outbox databases that could not be read.
         job: The job, or None if the events were only counted.
-        left_out: In a preview, the events that were emitted in the period but occurred outside it.
         unmatched_types: In a preview, the types and patterns that select nothing.
+        unconfirmed_by_tenant: Like `delivered_by_tenant`, for the events that may have arrived although no
+            response confirmed it, as after a timeout.
     """
 
     events: int
@@ -151,23 +161,30 @@ class Withdrawal:
     delivered_by_tenant: Mapping[str | None, int]
     unreachable: Sequence[str] = ()
     job: Job | None = None
-    left_out: int = 0
     unmatched_types: Sequence[str] = ()
+    unconfirmed_by_tenant: Mapping[str | None, int] = field(default_factory=dict)
 
 
 def preview_withdrawal(actor: Actor, selection: Selection) -> Withdrawal:
     """Count what `start_withdrawal()` would withdraw. The exceptions are the same."""
     broadcast_count = _check_request(actor, selection)
-    scan, found_types, left_out = _plan_scan(selection, broadcast_count)
+    scan, found_types = _plan_scan(selection, broadcast_count)
     unmatched = [
         pattern
         for pattern in selection.types
         if not any(matches(pattern, event_type) for event_type in found_types)
         and not find_unfinished_broadcasts(replace(selection, types=[pattern]).has_broadcast)
     ]
-    delivered, by_tenant = _count_delivered(conf.current().DATABASE, selection)
-    counts = Withdrawal(scan.total, broadcast_count, delivered, dict(by_tenant), scan.unreachable)
-    return replace(counts, left_out=left_out, unmatched_types=unmatched)
+    received = _count_received(conf.current().DATABASE, selection)
+    return Withdrawal(
+        events=scan.total,
+        broadcasts=broadcast_count,
+        delivered=received.delivered,
+        delivered_by_tenant=dict(received.delivered_by_tenant),
+        unconfirmed_by_tenant=dict(received.unconfirmed_by_tenant),
+        unreachable=scan.unreachable,
+        unmatched_types=unmatched,
+    )
 
 
 def start_withdrawal(actor: Actor, selection: Selection) -> Job:
@@ -183,7 +200,7 @@ def start_withdrawal(actor: Actor, selection: Selection) -> Job:
     """
     broadcast_count = _check_request(actor, selection)
     cancel_broadcasts(selection.has_broadcast)
-    scan, _, _ = _plan_scan(selection, broadcast_count)
+    scan, _ = _plan_scan(selection, broadcast_count)
     return jobs.create_job(
         actor,
         Job.Kind.WITHDRAW,
@@ -202,6 +219,7 @@ def read_withdrawal(job: Job) -> Withdrawal:
         broadcasts=job.params["broadcasts"],
         delivered=job.params["delivered"],
         delivered_by_tenant=dict(job.params["delivered_by_tenant"]),
+        unconfirmed_by_tenant=dict(job.params.get("unconfirmed_by_tenant", ())),
         job=job,
     )
 
@@ -211,7 +229,7 @@ def _check_request(actor: Actor, selection: Selection) -> int:
     require_all_customers(actor, EVENTS_WRITE)
     errors = ErrorCollector()
     errors.check(_check_types, selection.types)
-    check_period(selection.since, selection.until, selection.emitted, errors)
+    check_period(selection.since, selection.until, errors)
     if selection.tenant_id is not None:
         errors.check(partial(clean_text, "tenant", selection.tenant_id, at_most=MAX_ID_LENGTH))
     errors.raise_if_any()
@@ -263,20 +281,17 @@ class _Scan:
         return replace(self, outboxes=outboxes, unreachable=[*self.unreachable, outbox_alias])
 
 
-def _plan_scan(selection: Selection, broadcast_count: int) -> tuple[_Scan, set[str], int]:
-    """Return the work to do, the types of the selected events, and the count for `Withdrawal.left_out`."""
-    total = left_out = 0
+def _plan_scan(selection: Selection, broadcast_count: int) -> tuple[_Scan, set[str]]:
+    """Return the work to do, and the types of the selected events."""
+    total = 0
     found_types: set[str] = set()
     is_selected = selection.build_filter()
-    is_left_out = replace(selection, emitted=True).build_filter() & ~is_selected & Q(cancelled_at=None)
     outboxes = []
     unreachable: list[str] = []
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         # A long period may take longer to read than a pipeline transaction is allowed.
         with skip_if_unavailable(outbox_alias):
             entries = select_entries(outbox_alias, selection.period, selection.build_type_filter())
-            if not selection.emitted:
-                left_out += entries.filter(is_left_out).count()
             by_type = entries.filter(is_selected).values_list("type")
             if rows := list(by_type.annotate(Count("pk"), Min("pk"), Max("pk"))):
                 types, counts, first_keys, last_keys = zip(*rows, strict=True)
@@ -286,27 +301,48 @@ def _plan_scan(selection: Selection, broadcast_count: int) -> tuple[_Scan, set[s
             continue
         unreachable.append(outbox_alias)
     if not (total or broadcast_count or unreachable):
-        advice = "check the types, the period and the tenant"
-        if left_out:
-            advice = f"select by the time of emission to find {left_out} that occurred outside the period"
-        raise InvalidRequest([("", f"no events match; {advice}")])
-    return _Scan(total, outboxes, unreachable), found_types, left_out
+        raise InvalidRequest([("", "no events match; check the types, the period and the tenant")])
+    return _Scan(total, outboxes, unreachable), found_types
 
 
-def _count_delivered(alias: str, selection: Selection) -> tuple[int, list[tuple[str | None, int]]]:
-    """Return how many selected events have been delivered, in total and by the endpoint's tenant."""
+class _Received(NamedTuple):
+    """The counts of `Withdrawal` in the form in which a job stores them."""
+
+    delivered: int
+    delivered_by_tenant: Sequence[tuple[str | None, int]]
+    unconfirmed_by_tenant: Sequence[tuple[str | None, int]]
+
+
+def _count_received(alias: str, selection: Selection) -> _Received:
+    """Count the selected events that endpoints have received, and those that they may have received."""
     # A replay copy matches if its original does.
     original = Event.objects.filter(pk=OuterRef("replay_of")).values("recorded_at")
     emitted_at = Case(When(replay_of=None, then="recorded_at"), default=Subquery(original))
     events = Event.objects.using(alias).alias(emitted=emitted_at).filter(selection.build_filter("emitted"))
     in_period = build_occurred_or_emitted_filter(alias, selection.period)
-    if selection.emitted and (bounds := find_key_bounds(events.filter(in_period))):
+    if selection.by_emission and (bounds := find_key_bounds(events.filter(in_period))):
         in_period |= Q(replay_of__range=(bounds.low, bounds.high))
     received = events.filter(in_period, deliveries__first_delivered_at__isnull=False)
+    # A scalar subquery keeps the planner from reading all attempts.
+    attempts = Attempt.objects.filter(delivery=OuterRef("pk"), error__in=UNCONFIRMED_ERRORS)
+    undelivered = Delivery.objects.using(alias).filter(
+        event__in=events.filter(in_period), first_delivered_at=None, attempts__gt=0
+    )
+    unconfirmed = undelivered.alias(attempt=Subquery(attempts.values("number")[:1])).filter(attempt__gt=0)
     event_count = Count(Coalesce("replay_of", "pk"), distinct=True)
-    tenant = "deliveries__endpoint__tenant_id"
-    by_tenant = received.values_list(tenant).annotate(count=event_count).order_by("-count", tenant)
-    return received.aggregate(count=event_count)["count"], list(by_tenant)
+    return _Received(
+        received.aggregate(count=event_count)["count"],
+        _count_by_tenant(received, "deliveries__endpoint__tenant_id", event_count),
+        _count_by_tenant(
+            unconfirmed,
+            "endpoint__tenant_id",
+            Count(Coalesce("event__replay_of", "event__pk"), distinct=True),
+        ),
+    )
+
+
+def _count_by_tenant(rows: QuerySet[Any], column: str, count: Count) -> list[tuple[str | None, int]]:
+    return list(rows.values_list(column).annotate(count=count).order_by("-count", column))
 
 
 class _Entry(NamedTuple):
@@ -324,10 +360,9 @@ class _WithdrawalBatch(JobBatch):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _FinalBatch(JobBatch):
-    """The result of `_count_delivered()`, once no request is in flight."""
+    """The result of `_count_received()`, once no request is in flight."""
 
-    delivered: int
-    delivered_by_tenant: Sequence[tuple[str | None, int]]
+    received: _Received
 
 
 class WithdrawSteps:
@@ -341,8 +376,7 @@ class WithdrawSteps:
         if not scan.outboxes and scan.in_flight:
             return make_batch((), scan=scan)
         if not scan.outboxes:
-            delivered, by_tenant = _count_delivered(alias, selection)
-            return _FinalBatch((), job.cursor, True, delivered=delivered, delivered_by_tenant=by_tenant)
+            return _FinalBatch((), job.cursor, True, received=_count_received(alias, selection))
         (outbox_alias, after, last), *others = scan.outboxes
         selected = OutboxEntry.objects.using(outbox_alias).filter(selection.build_filter())
 
@@ -410,10 +444,9 @@ def _limit_batch(alias: str, entries: Sequence[_Entry]) -> Sequence[_Entry]:
 
 
 def _finish(tx: Tx, job: Job, batch: _FinalBatch, now: datetime) -> BatchResult:
-    report = {"delivered": batch.delivered, "delivered_by_tenant": batch.delivered_by_tenant}
-    save_params(tx, job.pk, {**job.params, **report})
+    save_params(tx, job.pk, {**job.params, **batch.received._asdict()})
     unreachable = job.params["unreachable"]
-    details = {"withdrawn": job.done, "delivered": batch.delivered, "unreachable": unreachable}
+    details = {"withdrawn": job.done, "delivered": batch.received.delivered, "unreachable": unreachable}
     audit.record(jobs.get_job_operator(job), "events.withdrawn", job, details=details, now=now)
     if not unreachable:
         return BatchResult()

@@ -13,6 +13,7 @@ from ...models import (
     ApiKey,
     AuditEntry,
     Downtime,
+    Endpoint,
     EndpointSecret,
     Evidence,
     HandlerRun,
@@ -180,6 +181,10 @@ def prune_audit(run: PruneRun) -> Batches:
     # A recovery of all endpoints reads the reason for a downtime from the entry that ended it.
     with_downtime = Downtime.objects.values("endpoint__public_id")
     entries = entries.exclude(action="webhook.enabled", target_id__in=with_downtime)
+    # If a person disabled a failing endpoint, that entry ended the reason, even while the downtime continues.
+    disabled = Endpoint.objects.filter(state__enabled=False, deleted_at=None).values("public_id")
+    has_downtime = Q(target_id__in=with_downtime) | Q(target_id__in=disabled)
+    entries = entries.exclude(has_downtime, action="webhook.disabled", details__has_key="disabled_reason")
     # Primary key order is oldest first, so the scan stops soon after the last expired entry.
     while True:
         oldest = entries.order_by("pk").values_list("pk", "created_at")[: run.batch]

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from django.utils import timezone
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
@@ -16,6 +17,7 @@ from ...core.text.export_formats import CSV, MEDIA_TYPES
 from ...core.text.search import MAX_SEARCH_LENGTH
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
+from ...ops.jobs import WAIT_REASONS, count_remaining, find_wait_reason, get_tenant_id
 from .fields import (
     Array,
     Choice,
@@ -32,10 +34,9 @@ from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
 _STATUS_HELP = (
-    "Selects deliveries by status, which is broader than their `state`. `dead`: finished without "
-    "success or canceled, and never delivered. Superseded deliveries and those of canceled or erased "
-    "events are excluded. `failed`: not finished yet, because the last attempt failed and the delivery "
-    "is still being retried."
+    "Selects deliveries by status, which is broader than their `state`. `dead`: failed permanently, and "
+    "never delivered. Canceled deliveries are not included. `failed`: not finished yet, because the last "
+    "attempt failed and the delivery is still being retried."
 )
 _DUE_HELP = " Earlier delayed events that became due in the period are included too."
 _SUCCEEDED_HELP = "`succeeded`: delivered at least once, even if it has been replayed since."
@@ -266,8 +267,8 @@ class Recover(StrictSerializer):
     """The time span to recover."""
 
     required_fields = ("since",)
-    since = Timestamp(help_text=f"Recover events that occurred at this time or later.{_DUE_HELP}")
-    until = Timestamp(help_text="Recover events that occurred before this time. Default: now.")
+    since = Timestamp(help_text=f"Recover events that were emitted at this time or later.{_DUE_HELP}")
+    until = Timestamp(help_text="Recover events that were emitted before this time. Default: now.")
 
 
 class BulkRetry(StrictSerializer):
@@ -278,13 +279,12 @@ class BulkRetry(StrictSerializer):
     status = Choice(
         choices=list(RETRYABLE_STATUSES),
         help_text=f"{_STATUS_HELP} Instead of a status, you can pass a final `state`, such as `exhausted`. "
-        "By default, the job retries all deliveries that finished without success and were never delivered, "
-        "except cancelled deliveries.",
+        "Default: `dead`.",
     )
     error = Choice(choices=sorted(ERRORS), help_text="Only deliveries with this error.")
     event_type = Text(max_length=MAX_PATTERN_LENGTH, help_text="Only deliveries of events of this type.")
-    since = Timestamp(help_text=f"Only events that occurred at this time or later.{_DUE_HELP}")
-    until = Timestamp(help_text="Only events that occurred before this time.")
+    since = Timestamp(help_text=f"Only events that were emitted at this time or later.{_DUE_HELP}")
+    until = Timestamp(help_text="Only events that were emitted before this time.")
 
 
 class Replay(StrictSerializer):
@@ -329,7 +329,7 @@ class Skipped(serializers.Serializer):
         "not subscribe to the event. `event_unavailable`: the event is expired, erased or past its "
         "retention period. `is_copy`: an earlier replay created the event, so replay the original instead. "
         "`delivery_in_flight`: the event is being sent right now. `superseded`: the webhook debounces, and a "
-        "newer event has made this one obsolete.",
+        "newer event has made this one obsolete. `event_cancelled`: the event was canceled or withdrawn.",
     )
 
 
@@ -362,18 +362,44 @@ class Job(serializers.Serializer):
         allow_null=True,
         help_text="Null if the job is not for a single webhook.",
     )
+    tenant_id = serializers.SerializerMethodField(help_text="Null if the job is not for a single tenant.")
     total = serializers.IntegerField(
         allow_null=True,
         help_text="The number of items to process, such as events or deliveries. Null while unknown.",
     )
-    done = serializers.IntegerField(help_text="Items processed.")
+    done = serializers.IntegerField(
+        help_text="The number of deliveries that were queued or made due, of events that were withdrawn or "
+        "erased, or of tenants that got a broadcast."
+    )
     skipped = serializers.IntegerField(
         help_text="The number of items that no longer needed processing when the job reached them."
     )
     superseded = serializers.IntegerField(
         help_text="How many of the skipped events were discarded by debouncing."
     )
+    remaining = serializers.SerializerMethodField(
+        help_text="The number of items that the job has not reached. A canceled or failed job leaves them "
+        "unchanged. Null if the number is unknown."
+    )
+    wait_reason = serializers.SerializerMethodField(
+        help_text="Why the job waits: it is `queued`, was `interrupted` and will be continued, or waits for "
+        "requests `in_flight`. The other values say why the webhook holds the deliveries that the job has "
+        "queued, even if the job has finished. Null if nothing waits."
+    )
     created_at = Timestamp()
     started_at = Timestamp(allow_null=True)
     finished_at = Timestamp(allow_null=True)
     error = TextOrNull(help_text="Why the job failed. Null if it did not.")
+
+    def get_tenant_id(self, job: JobRow) -> str | None:
+        """Return the tenant to which the job is limited."""
+        return get_tenant_id(job)
+
+    def get_remaining(self, job: JobRow) -> int | None:
+        """Return the number of items that the job has not reached."""
+        return count_remaining(job)
+
+    @extend_schema_field(serializers.ChoiceField(choices=WAIT_REASONS, allow_null=True))
+    def get_wait_reason(self, job: JobRow) -> str | None:
+        """Return why the job or its deliveries wait."""
+        return find_wait_reason(job, timezone.now())

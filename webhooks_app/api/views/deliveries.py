@@ -324,7 +324,7 @@ class JobViewSet(ApiViewSet):
             if owner_ids_by_column
             else None
         )
-        rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint")
+        rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint__state")
         return self.respond_with_page(self.paginate_queryset(rows))
 
     @Operation("getJob", staff_permissions=("view_job",), response=serializers.Job, errors=("job_not_found",))

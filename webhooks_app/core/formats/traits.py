@@ -13,7 +13,7 @@ from . import MCP, mcp
 class FormatTraits:
     """The delivery behavior of most formats."""
 
-    def get_message_id(self, event_id: str, event_type: str, endpoint_id: str, delivery_id: int) -> str:
+    def get_message_id(self, event_id: str, event_type: str, endpoint_id: str) -> str:
         """Return the value of the `webhook-id` header."""
         return event_id
 
@@ -28,8 +28,8 @@ class FormatTraits:
 class _McpTraits(FormatTraits):
     """MCP has a message ID per subscription, and reports gaps to clients that subscribed with a cursor."""
 
-    def get_message_id(self, event_id: str, event_type: str, endpoint_id: str, delivery_id: int) -> str:
-        return message_id(endpoint_id, delivery_id, event_type)
+    def get_message_id(self, event_id: str, event_type: str, endpoint_id: str) -> str:
+        return message_id(endpoint_id, event_id, event_type)
 
     def reports_gap(self, source: str, error: str) -> bool:
         return source.startswith(mcp.CURSOR_PREFIX) and error not in mcp.ERRORS_WITHOUT_GAP_NOTICE

@@ -7,14 +7,11 @@ from django.core.management.base import CommandError, CommandParser
 from ... import conf
 from ...actions.access import audit
 from ...actions.access.actor import operator
-from ...actions.restore import advance_delivery_keys
 from ...pipeline.emitting.sequences import advance_counters
 from ..base import DatabaseCommand
 
 ACTOR = operator("command", "webhooks_advance_sequences")
 DEFAULT_MARGIN = 1_000_000
-# All tenants share the deliveries' keys.
-DEFAULT_KEY_MARGIN = 1_000_000_000
 # Receivers that parse JSON numbers as doubles lose precision above 2**53.
 MAX_MARGIN = 10**12
 
@@ -25,7 +22,7 @@ class Command(DatabaseCommand):
     help = "Make all sequence numbers skip ahead after a restore, including those of new owners."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Add the margins."""
+        """Add the margin."""
         parser.add_argument(
             "--by",
             type=int,
@@ -33,25 +30,11 @@ class Command(DatabaseCommand):
             metavar="N",
             help="More than any owner's number has grown since the backup. Default: %(default)s.",
         )
-        parser.add_argument(
-            "--delivery-keys",
-            type=int,
-            nargs="?",
-            const=DEFAULT_KEY_MARGIN,
-            metavar="N",
-            help="Also skip N primary keys of deliveries, or %(const)s without a number.",
-        )
 
-    def handle(self, *args: Any, by: int, delivery_keys: int | None, **options: Any) -> None:
-        """Advance the counters of each outbox database, and optionally the deliveries' keys."""
+    def handle(self, *args: Any, by: int, **options: Any) -> None:
+        """Advance the counters of each outbox database."""
         if not 1 <= by <= MAX_MARGIN:
             raise CommandError(f"--by must be from 1 to {MAX_MARGIN:,}.")
-        if delivery_keys is not None:
-            # `call_command()` could pass True, which would skip one key.
-            if isinstance(delivery_keys, bool) or not 1 <= delivery_keys <= MAX_MARGIN:
-                raise CommandError(f"--delivery-keys must be from 1 to {MAX_MARGIN:,}.")
-            advance_delivery_keys(ACTOR, delivery_keys)
-            self.stdout.write(f"Keys of deliveries advanced by {delivery_keys}")
         for alias in conf.current().OUTBOX_DATABASES:
             count = advance_counters(alias, by)
             details = {"outbox": alias, "by": by, "counters": count}

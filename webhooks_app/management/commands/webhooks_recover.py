@@ -40,7 +40,7 @@ class Command(DatabaseCommand):
             "--all", action="store_true", help="Recover all endpoints instead of one."
         )
         start_options = parser.add_mutually_exclusive_group(required=True)
-        start_options.add_argument("--since", help=f"The start of the time range: {TIME_OPTION_HELP}.")
+        start_options.add_argument("--since", help=f"The earliest time of emission: {TIME_OPTION_HELP}.")
         start_options.add_argument(
             "--earliest",
             action="store_true",
@@ -49,11 +49,6 @@ class Command(DatabaseCommand):
         parser.add_argument("--until", help="The end of the time range (exclusive).")
         parser.add_argument(
             "--background", action="store_true", help="Print the job ID and let the workers run the job."
-        )
-        parser.add_argument(
-            "--emitted",
-            action="store_true",
-            help="With --all, select by the time of emission instead of occurred_at.",
         )
         parser.add_argument(
             "--enable",
@@ -72,10 +67,10 @@ class Command(DatabaseCommand):
                 raise CommandError("--all requires --since, and does not take --until or --earliest.")
             self._recover_all(since, options, yes=options["yes"], background=background)
             return
-        if options["emitted"] or options["enable"] or options["yes"]:
-            raise CommandError("--emitted, --enable and --yes require --all.")
+        if options["enable"] or options["yes"]:
+            raise CommandError("--enable and --yes require --all.")
         job = self._create_job(options["webhook"], since, until)
-        self.stdout.write(job.public_id if background else str(run_job(job).done))
+        self.stdout.write(job.public_id if background else str(run_job(job, progress=self.stderr).done))
 
     def _create_job(self, public_id: str, since: datetime | None, until: datetime | None) -> Job:
         endpoint = get_endpoint(ACTOR, public_id)
@@ -86,14 +81,12 @@ class Command(DatabaseCommand):
         return replay_from_earliest(ACTOR, endpoint)
 
     def _recover_all(self, since: datetime, options: dict[str, Any], *, yes: bool, background: bool) -> None:
-        selection = {"since": since, "emitted": options["emitted"], "enable": options["enable"]}
+        selection = {"since": since, "enable": options["enable"]}
         with name_options():
             counts = preview_recovery(ACTOR, **selection)
         # With --background, the job ID is the only output on stdout.
         write = partial(self.stderr.write, style_func=str) if yes and background else self.stdout.write
         write(f"Deliveries to queue since {since.isoformat()}: {counts.deliveries}")
-        if counts.left_out:
-            write(f"Emitted in the period, but left out without --emitted: {counts.left_out}")
         write(f"Endpoints with events to recover: {counts.endpoints}")
         write(f"Endpoints to enable: {counts.enabled}")
         write(f"Endpoints that were disabled as failing and stay disabled: {counts.still_disabled}")

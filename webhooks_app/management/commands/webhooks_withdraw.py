@@ -1,6 +1,7 @@
 """`webhooks_withdraw`: stop sending the events of some types and a period."""
 
-from dataclasses import asdict, replace
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -44,11 +45,10 @@ class Command(DatabaseCommand):
             required=True,
             help="An event type, or a prefix such as order.*. Repeat the option for more types.",
         )
-        parser.add_argument("--since", required=True, help=f"The start of the period: {TIME_OPTION_HELP}.")
-        parser.add_argument("--until", help="The end of the period (exclusive).")
         parser.add_argument(
-            "--emitted", action="store_true", help="Select by the time of emission instead of occurred_at."
+            "--since", required=True, help=f"The earliest time of emission: {TIME_OPTION_HELP}."
         )
+        parser.add_argument("--until", help="The end of the period (exclusive).")
         parser.add_argument("--as-of", help="Leave out the events emitted since this time of a dry run.")
         parser.add_argument("--tenant", action="append", help="Withdraw only the events of this tenant ID.")
         parser.add_argument(
@@ -64,8 +64,6 @@ class Command(DatabaseCommand):
         with name_options(types="type"):
             counts = preview_withdrawal(ACTOR, selection)
             self.stdout.write(f"Selected events since {selection.since.isoformat()}{end}: {counts.events}")
-            if counts.left_out:
-                self.stdout.write(f"Emitted in the period, but left out without --emitted: {counts.left_out}")
             if counts.unmatched_types:
                 self.stdout.write(f"Types that match no events: {', '.join(counts.unmatched_types)}")
             if counts.broadcasts:
@@ -74,9 +72,9 @@ class Command(DatabaseCommand):
                 self.stderr.write(f"Unreachable outbox databases: {', '.join(counts.unreachable)}")
             if not yes:
                 self._write_delivered(counts)
-                values = asdict(selection)
-                scope = {"type": values.pop("types"), "tenant": values.pop("tenant_id")}
-                command = format_confirmation("webhooks_withdraw", options, **scope, **values)
+                scope = {"type": selection.types, "tenant": selection.tenant_id}
+                times = {"since": selection.since, "until": selection.until, "as_of": selection.as_of}
+                command = format_confirmation("webhooks_withdraw", options, **scope, **times)
                 self.stdout.write(f"To withdraw these events, run:\n  {command}")
                 return
             job = start_withdrawal(ACTOR, selection)
@@ -88,7 +86,13 @@ class Command(DatabaseCommand):
 
     def _write_delivered(self, counts: Withdrawal) -> None:
         self.stdout.write(f"Already delivered: {counts.delivered}")
-        for tenant_id, count in counts.delivered_by_tenant.items():
+        self._write_tenants(counts.delivered_by_tenant)
+        if counts.unconfirmed_by_tenant:
+            self.stdout.write("Sent without a confirmation, and possibly received:")
+            self._write_tenants(counts.unconfirmed_by_tenant)
+
+    def _write_tenants(self, counts: Mapping[str | None, int]) -> None:
+        for tenant_id, count in counts.items():
             name = "partners and the platform" if tenant_id is None else f"tenant {make_readable(tenant_id)}"
             self.stdout.write(f"  to {name}: {count}")
 
@@ -106,4 +110,4 @@ def _read_selection(options: dict[str, Any]) -> Selection:
         raise CommandError("--since is required.")
     until = parse_time_option("until", options["until"])
     as_of = parse_time_option("as-of", options["as_of"])
-    return Selection(types, since, until, tenants[0], options["emitted"], as_of)
+    return Selection(types, since, until, tenants[0], as_of)

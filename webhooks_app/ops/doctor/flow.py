@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from django.db import Error
 from django.db.models import Count, Max, Min, Q
 
+from ...actions.jobs.job import QUEUE
 from ...conf import current
 from ...core.errors.topics import get_topic_fix
 from ...core.monitoring.progress import STALL_PERIOD, get_stall_start
@@ -151,12 +152,12 @@ def check_jobs() -> Iterator[Finding]:
 
     Workers run a batch for each owner in turn, so a job is stalled if none of its owner's jobs has completed
     a batch for a while. If no job is even being claimed, no worker is running jobs. That is reported sooner.
-    Broadcasts count as a separate owner.
+    Each of an owner's queues counts separately.
     """
     settings = current()
-    jobs = Job.objects.annotate(is_broadcast=Q(kind=Job.Kind.BROADCAST))
+    jobs = Job.objects.annotate(queue=QUEUE)
     unfinished = jobs.filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    owner_fields = ("tenant_id", "partner_id", "is_broadcast")
+    owner_fields = ("tenant_id", "partner_id", "queue")
     owners = unfinished.order_by().values(*owner_fields)
     rows = list(
         owners.annotate(

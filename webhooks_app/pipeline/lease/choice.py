@@ -149,7 +149,7 @@ def _fill_slots(
     offset: float,
 ) -> list[SendGroup]:
     """Fill the endpoint's free slots, giving each priority its share."""
-    if len(by_priority[BULK]) > capacity.bulk_slots:
+    if endpoint.needs_bulk_slots and len(by_priority[BULK]) > capacity.bulk_slots:
         del by_priority[BULK][capacity.bulk_slots :]
         choice.waits[endpoint.endpoint_id] = BULK_DELAY_SECONDS
     live, retries, bulk, ordered = by_priority
@@ -300,7 +300,7 @@ def _apply_limits(
         if extra_bytes and remaining_bytes <= 0:
             choice.postponed_ids.add(endpoint_id)
             continue
-        is_bulk = group[0].priority == BULK and group[0].trigger != "probe"
+        is_bulk = group[0].priority == BULK and group[0].trigger != "probe" and endpoint.needs_bulk_slots
         if is_bulk and bulk_slots <= 0:
             choice.waits.setdefault(endpoint_id, BULK_DELAY_SECONDS)
             continue

@@ -156,8 +156,9 @@ def _read_silent(alias: str, responded_at: datetime, has_stopped: Q) -> list[_Si
         worked_at=Coalesce("state__last_success_at", "state__tested_at"),
         stopped_at=Coalesce("state__first_failure_at", "state__blocked_at"),
     )
-    # Enabling a dead endpoint resets its failures, so it would seem to have just stopped.
-    enablings = _select_entries("webhook.enabled").filter(
+    # Enabling a dead endpoint resets its failures, so it would seem to have just stopped. If a person has
+    # disabled it too, that entry has the reason.
+    enablings = (_select_entries("webhook.enabled") | _select_entries("webhook.disabled")).filter(
         created_at__gt=OuterRef("worked_at"), details__disabled_reason=EndpointState.DisabledReason.FAILING
     )
     rows = rows.filter(is_silent, has_stopped, ~Exists(enablings))

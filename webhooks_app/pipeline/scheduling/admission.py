@@ -31,6 +31,8 @@ MAX_LEASE_SIZE = 200
 # request slot then claims several deliveries together and sends them in sequence.
 FAST_RESPONSE_MS = 50
 FAST_DELIVERIES_PER_SLOT = 4
+# See `EndpointSnapshot.needs_bulk_slots`.
+MAX_THROTTLED_RESPONSE_MS = 250
 # An owner gets another slot only while `used < SLOTS_PER_FREE_SLOT * (free - reserved)`. For example, a
 # process has 256 slots by default, and 16 of them are reserved. One busy tenant stops at 192 slots, because
 # 192 = 4 * (64 - 16). That is almost a full lease, and leaves 64 slots for other owners.
@@ -220,6 +222,15 @@ class EndpointSnapshot:
             if is_fast and has_full_concurrency and not self.can_interleave_tenants
             else 1
         )
+
+    @property
+    def needs_bulk_slots(self) -> bool:
+        """Whether the endpoint's bulk requests count against `Capacity.bulk_slots`.
+
+        Those few slots limit the rate at which requests finish. A receiver that takes longer to respond is
+        limited by its own concurrency, and would keep the slots from other endpoints.
+        """
+        return self.state.latency_ms is None or self.state.latency_ms <= MAX_THROTTLED_RESPONSE_MS
 
     @property
     def is_slow(self) -> bool:

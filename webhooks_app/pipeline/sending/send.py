@@ -118,7 +118,7 @@ def prepare_message(
         return SentRequest(content)
     traits = get_traits(options.format)
     message = Message(
-        event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id, delivery.id),
+        event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id),
         event_type=payload.type,
         content=content,
         attempt_id=format_id("att", lease.attempt_id(delivery)),

@@ -179,7 +179,7 @@ def test_nothing_leaves_its_organization(client, receiver):
     visited = manager.list_routes("get") | manager.list_routes("post")
     assert visited == {pattern.name for pattern in urlpatterns} - {"enter"}
     posted = {"add", "settings", "secret", "consumer", "recover", "replay", "resend", "example", "act"}
-    assert posted | {"deliveries", "webhook", "recovery"} == manager.list_routes("post")
+    assert posted | {"deliveries", "webhook", "recovery", "expire_secret"} == manager.list_routes("post")
     assert any("page=2" in url for _, url, _, _ in manager.requests)
     assert Endpoint.objects.filter(tenant_id="t-alpha", url__endswith="/alpha/new").exists()
     after = read_rows("alpha")

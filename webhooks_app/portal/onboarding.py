@@ -143,17 +143,15 @@ def expire_old_secret(request: HttpRequest, actor: Actor, id: str) -> HttpRespon
     require(actor, WEBHOOKS_SECRETS)
     endpoint = get_endpoint(actor, id)
     form = ExpireSecretsForm(request.POST or None)
-    settings_url = reverse_url("webhooks_portal:settings", [endpoint.public_id], request=request)
     if form.is_valid():
         expire_old_secrets(actor, endpoint, **form.cleaned_data)
-        return redirect(f"{settings_url}?done=secret_expired")
+        url = reverse_url("webhooks_portal:settings", [endpoint.public_id], request=request)
+        return redirect(f"{url}?done=secret_expired")
     newest = select_old_keys(endpoint, timezone.now()).first()
-    if newest is None:
-        return redirect(settings_url)
     return render(
         request,
         "expire_secret",
-        form=ExpireSecretsForm(initial={"through_version": newest.version}),
+        form=newest and ExpireSecretsForm(initial={"through_version": newest.version}),
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
         secret_hints=list_secret_hints(actor, endpoint),

@@ -18,7 +18,7 @@ from webhooks_app.models import Attempt
 __all__ = ["clock", "receiver"]
 
 PLAIN = {"message": "hello"}
-REJECTED = "A test succeeded, but the latest real event"
+REJECTED = "A test succeeded, but the latest real event failed"
 
 
 @pytest.fixture

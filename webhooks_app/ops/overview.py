@@ -96,7 +96,7 @@ class Issue:
         return self.account.endpoint
 
     @property
-    def has_recovered(self) -> bool:
+    def seems_fixed(self) -> bool:
         """Whether the endpoint is working again, or has at least passed a test."""
         if self.endpoint_status is EndpointStatus.UNCONFIRMED:
             return self.endpoint.state.has_passed_test

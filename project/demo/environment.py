@@ -107,8 +107,9 @@ def free_ports(preferred: int) -> tuple[int, int, int]:
 
 
 def _reserve_default_port() -> bool:
-    """Try to reserve DEFAULT_PORT against other demo runs. The lock lasts until this process exits."""
-    lock = os.open(ROOT / "data" / f"port-{DEFAULT_PORT}.lock", os.O_CREAT | os.O_RDWR)
+    """Try to reserve DEFAULT_PORT against the demo runs of all clones, until this process exits."""
+    path = Path(tempfile.gettempdir(), f"webhooks-demo-{os.getuid()}-{DEFAULT_PORT}.lock")
+    lock = os.open(path, os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:

@@ -59,6 +59,10 @@ class Processes:
             if process.poll() is not None:
                 raise ProcessDied(f"the {name} process exited with status {process.returncode}")
 
+    def is_web_server_listening(self) -> bool:
+        """Return whether this run's server has its port. Until then, another server could respond there."""
+        return f"server at {self._run.site}/" in (self._run.folder / "web.log").read_text(errors="replace")
+
     def stop(self) -> None:
         """Send SIGTERM to all processes, and kill those that are still running after a timeout."""
         for process in self._running.values():

@@ -72,7 +72,7 @@ def _start_services(run: Run, processes: Processes, screen: Screen) -> Login:
 
     def condition() -> bool:
         processes.check()
-        return _is_responding(run.site)
+        return processes.is_web_server_listening() and _is_responding(run.site)
 
     wait_for(condition, "the web server to start", seconds=STARTUP_TIMEOUT_SECONDS)
     return login

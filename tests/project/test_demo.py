@@ -7,13 +7,16 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 import requests
 
+from project.demo import environment as demo_environment
 from tests.support.sources import ROOT
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
@@ -139,3 +142,28 @@ def test_even_a_killed_demo_leaves_nothing_behind(demo: subprocess.Popen[str], b
     folder = folder_of_running(demo, before)
     demo.kill()
     wait_until_gone(folder, 10)
+
+
+def test_demo_sends_nothing_to_a_server_that_has_taken_its_port() -> None:
+    run = demo_environment.prepare(["a.localhost"], once=True)
+    requested = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            requested.append(self.path)
+            self.send_response(200)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", run.web_port), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        result = subprocess.run(
+            demo_environment.build_command(run, once=True),
+            env=demo_environment.build_environment(run),
+            cwd=ROOT,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+        )
+        server.shutdown()
+    assert (result.returncode, requested) == (1, [])
+    assert "port is already in use" in result.stdout

@@ -2,11 +2,13 @@
 
 import math
 import re
-from collections.abc import Mapping
+from collections import ChainMap
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
-from .refs import CHOICES, ROOT, Schema, declared_types, resolve
+from .refs import ROOT, UNIONS, Schema, declared_types, resolve
 
 EXAMPLE_TIME: Final = "2026-10-01T12:00:00Z"
 EXAMPLE_UUID: Final = "3f2a9c1e-7b4d-4e8a-9c6f-1d2e3f4a5b6c"
@@ -39,6 +41,17 @@ _STRINGS: Final[Mapping[str | None, tuple[str, ...]]] = {
     "base64": ("ZXhhbXBsZQ==",),
     None: ("example", "EXAMPLE", "1"),
 }
+_STRICTEST: Final = {
+    **dict.fromkeys(("minimum", "exclusiveMinimum", "minLength"), max),
+    **dict.fromkeys(("maximum", "exclusiveMaximum", "maxLength"), min),
+}
+
+
+class _Part(NamedTuple):
+    """A schema that a value must fit, and the references that lead to it."""
+
+    schema: Any
+    path: tuple[str, ...]
 
 
 def is_expandable(root: Schema) -> bool:
@@ -67,32 +80,69 @@ def is_expandable(root: Schema) -> bool:
 
 def build_example(root: Schema) -> Any:
     """Return data in the shape of a schema. A string may not match an unusual pattern."""
-    return _build(root, root, (ROOT,))
+    return _build([_Part(root, (ROOT,))], root)
 
 
-def _build(schema: Any, root: Schema, path: tuple[str, ...]) -> Any:
-    """`path` has the references that lead to `schema`. Recursion ends with null or an empty array."""
-    if not isinstance(schema, Mapping):
+def _build(parts: Sequence[_Part], root: Schema) -> Any:
+    """Return a value that fits all of these schemas. Recursion ends with null or an empty array."""
+    parts = [expanded for part in parts for expanded in _expand(part, root)]
+    schemas = [part.schema for part in parts]
+    for value in chain.from_iterable(map(_list_declared_values, schemas)):
+        if all(value in schema["enum"] for schema in schemas if "enum" in schema):
+            return value
+    if any(part.schema.get("$ref") in part.path for part in parts):
         return None
-    if values := _list_declared_values(schema):
-        return values[0]
-    if reference := schema.get("$ref"):
-        return None if reference in path else _build(resolve(reference, root), root, (*path, reference))
-    if branches := next((schema[keyword] for keyword in CHOICES if keyword in schema), None):
-        return _build(branches[0], root, path)
-    kind = next((name for name in declared_types(schema) if name != "null"), None)
+    kind = _choose_type(schemas)
     if kind == "object":
-        return {name: _build(item, root, path) for name, item in schema.get("properties", {}).items()}
+        properties: dict[str, list[_Part]] = {}
+        for schema, path in parts:
+            for name in (*schema.get("properties", ()), *schema.get("required", ())):
+                properties.setdefault(name, [])
+            for name, item in schema.get("properties", {}).items():
+                properties[name].append(_Part(item, path))
+        return {name: _build(items, root) for name, items in properties.items()}
     if kind == "array":
-        return _build_array(schema, root, path)
-    return _build_scalar(schema, kind)
+        return _build_array(parts, root)
+    return _build_scalar(_merge_keywords(schemas), kind)
 
 
-def _build_array(schema: Schema, root: Schema, path: tuple[str, ...]) -> list[Any]:
-    if "prefixItems" in schema:
-        return [_build(item, root, path) for item in schema["prefixItems"]]
-    item = _build(schema.get("items"), root, path)
-    return [] if item is None else [item] * max(1, schema.get("minItems", 1))
+def _expand(part: _Part, root: Schema) -> Iterator[_Part]:
+    """Yield a schema, its reference's target, its `allOf` branches and the first branch of a union."""
+    schema, path = part
+    if not isinstance(schema, Mapping):
+        return
+    yield part
+    if (reference := schema.get("$ref")) and reference not in path:
+        yield from _expand(_Part(resolve(reference, root), (*path, reference)), root)
+    for branch in (*schema.get("allOf", ()), *(schema[name][0] for name in UNIONS if schema.get(name))):
+        yield from _expand(_Part(branch, path), root)
+
+
+def _choose_type(schemas: Sequence[Schema]) -> str | None:
+    """Return a type other than null that all schemas allow. A schema with properties need not declare one."""
+    declared = [names for names in map(declared_types, schemas) if names]
+    if not declared:
+        return "object" if any("properties" in schema for schema in schemas) else None
+    allowed = [{*names, "integer"} if "number" in names else set(names) for names in declared]
+    common = set.intersection(*allowed) - {"null"}
+    return next((name for name in chain.from_iterable(declared) if name in common), None)
+
+
+def _merge_keywords(schemas: Sequence[Schema]) -> Schema:
+    """Return the keywords of all schemas, with the strictest of each bound."""
+    merged = dict(ChainMap(*map(dict, schemas)))
+    for keyword, choose in _STRICTEST.items():
+        if keyword in merged:
+            merged[keyword] = choose(schema[keyword] for schema in schemas if keyword in schema)
+    return merged
+
+
+def _build_array(parts: Sequence[_Part], root: Schema) -> list[Any]:
+    for schema, path in parts:
+        if "prefixItems" in schema:
+            return [_build([_Part(item, path)], root) for item in schema["prefixItems"]]
+    item = _build([_Part(schema.get("items"), path) for schema, path in parts], root)
+    return [] if item is None else [item] * max(1, *(part.schema.get("minItems", 1) for part in parts))
 
 
 def _list_declared_values(schema: Schema) -> list[Any]:

@@ -1,0 +1,39 @@
+"""An example fits every branch of its schema."""
+
+import jsonschema_rs
+import pytest
+
+from webhooks_app.core.schemas.examples import build_example
+from webhooks_app.core.schemas.refs import normalize
+
+PLAN = {"required": ["plan"], "properties": {"plan": {"type": "string"}}}
+BASE = {"$defs": {"base": {"type": "object", **PLAN}}}
+REFERENCE = {"$ref": "#/$defs/base"}
+SEATS = {"required": ["seats"], "properties": {"seats": {"type": "integer"}}}
+
+
+@pytest.mark.parametrize(
+    ("schema", "expected"),
+    [
+        ({"allOf": [{"type": "object"}, PLAN]}, {"plan": "example"}),
+        ({"allOf": [{"allOf": [PLAN]}, SEATS]}, {"plan": "example", "seats": 1}),
+        ({**BASE, **SEATS, "allOf": [REFERENCE]}, {"plan": "example", "seats": 1}),
+        ({**BASE, **SEATS, **REFERENCE}, {"plan": "example", "seats": 1}),
+        ({"type": "object", **SEATS, "oneOf": [PLAN, {"required": ["id"]}]}, {"plan": "example", "seats": 1}),
+        ({"allOf": [PLAN, {"properties": {"plan": {"const": "pro"}}}]}, {"plan": "pro"}),
+        (
+            {**BASE, "allOf": [REFERENCE, {"properties": {"previous": REFERENCE}}]},
+            {"plan": "example", "previous": {"plan": "example"}},
+        ),
+        ({"allOf": [{"enum": ["a", "b"]}, {"enum": ["b", "c"]}]}, "b"),
+        ({"allOf": [{"type": "number", "minimum": 2}, {"type": "integer", "minimum": 5}]}, 5),
+        ({"allOf": [{"type": "array", "items": PLAN}, {"minItems": 2}]}, [{"plan": "example"}] * 2),
+        (
+            {"allOf": [{"type": ["object", "null"]}, {"properties": {"parent": {"$ref": "#"}}}]},
+            {"parent": None},
+        ),
+    ],
+)
+def test_branches_are_merged(schema, expected):
+    assert build_example(normalize(schema)) == expected
+    assert jsonschema_rs.is_valid(schema, expected)

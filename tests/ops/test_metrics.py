@@ -12,11 +12,18 @@ from django.utils import timezone
 
 from tests.support.actions.builders import make_delivery, make_endpoint
 from tests.support.ops.scraping import scrape
+from tests.support.pipeline.driving import run_pipeline
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import clock, receiver
 from tests.support.sources import ROOT
+from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import EndpointState, Job, OutboxEntry, Statistic
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.ops import metrics
+from webhooks_app.pipeline.statistics.totals import update_totals
 from webhooks_app.worker.sweep import run_sweep
+
+__all__ = ["clock", "receiver"]
 
 pytestmark = pytest.mark.django_db
 FILES = ROOT / "docs" / "howto" / "prometheus"
@@ -39,6 +46,22 @@ def test_attempts_are_counted_by_result_and_duration() -> None:
     assert found["webhook_attempt_duration_seconds_bucket{9.741}"] == 8
     assert found["webhook_attempt_duration_seconds_bucket{19.483}"] == 10
     assert found["webhook_attempt_duration_seconds_bucket{+Inf}"] == 10
+
+
+def test_every_histogram_has_a_count_and_a_sum(receiver, clock) -> None:
+    endpoint = EndpointFactory()
+    for milliseconds in (7, 1_234):
+        receiver.always(endpoint, AttemptResult(http_status=200, duration_ms=milliseconds))
+        emit_for(endpoint)
+        run_pipeline()
+        clock.advance(minutes=3)
+        update_totals("default")
+    found = scrape()
+    names = {key.partition("_bucket")[0] for key in found if "_bucket{" in key}
+    series = {key.partition("{")[0] for key in found}
+    assert len(names) > 1
+    assert {f"{name}_{suffix}" for name in names for suffix in ("count", "sum")} <= series
+    assert found["webhook_attempt_duration_seconds_sum"] == 1.241
 
 
 def test_webhooks_by_state() -> None:

@@ -209,6 +209,8 @@ def check_counters() -> None:
         sum(value for name, value in metrics.items() if name.startswith("webhook_attempts_total")) == attempts
     )
     assert metrics["webhook_attempt_duration_seconds_bucket{+Inf}"] == attempts
+    # An OpenTelemetry Collector drops a histogram that lacks a count.
+    assert metrics["webhook_attempt_duration_seconds_count"] == attempts
     query = {"since": (timezone.now() - timedelta(days=1)).isoformat(), "group_by": "webhook"}
     groups = [
         group

@@ -23,6 +23,7 @@ from ..db.dialect import get_dialect
 from ..db.transactions import db_now, open_cursor
 from ..models import InboundEvent
 from ..models.inbound import BODY_FORM_KEY, HANDLER_MISSING, ON_COMMIT_FAILED, QUERY_KEY, WORKER_LOST
+from ..pipeline.reporting.spans import Attributes, SafeSpan
 from ..runtime.callbacks import call_synchronously, get_function_name
 from .handlers import InboundWebhook, match_handlers
 from .reparsing import parse_again
@@ -137,7 +138,7 @@ def process_event(alias: str, event: InboundEvent) -> None:
     if event.attempts > STANDARD.max_attempts:
         error = WORKER_LOST
     elif event.unparsed_request is None:
-        error = _call_handlers(alias, event)
+        error = _trace_handlers(alias, event) if current().TRACING else _call_handlers(alias, event)
     elif parse_again(_filter_claimed(alias, event), event):
         return
     else:
@@ -164,6 +165,24 @@ def process_due() -> None:
         for candidate in triage.candidates:
             for event in claim_events(alias, 1, [candidate]):
                 process_event(alias, event)
+
+
+def _trace_handlers(alias: str, event: InboundEvent) -> str:
+    """Run `_call_handlers()` in a span that belongs to the trace of the provider's request."""
+    attributes: Attributes = {
+        "webhook.provider": event.provider,
+        "webhook.event_id": event.event_id,
+        "webhook.event_type": event.type,
+        "webhook.attempt": event.attempts,
+    }
+    span = SafeSpan("webhook.handle", "CONSUMER", attributes, origin=event)
+    error = "internal_error"
+    try:
+        with span.make_current():
+            error = _call_handlers(alias, event)
+    finally:
+        span.end(error)
+    return error
 
 
 def _call_handlers(alias: str, event: InboundEvent) -> str:

@@ -33,6 +33,7 @@ def parse_again(row: QuerySet[InboundEvent], event: InboundEvent) -> bool:
         # The update locks the row, so that the events of an erased request cannot be stored.
         if row.update(unparsed_request=None):
             row.delete()
-            store_events(event.provider, tenant, events, headers, received_at=event.received_at)
+            kept = {name: getattr(event, name) for name in ("received_at", "traceparent", "tracestate")}
+            store_events(event.provider, tenant, events, headers, **kept)
             logger.info("Inbound event %s was parsed, and replaced with %s events.", event.pk, len(events))
     return True

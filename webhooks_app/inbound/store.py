@@ -2,8 +2,8 @@
 
 import json
 import logging
-from collections.abc import Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
@@ -20,6 +20,7 @@ from ..db.transactions import open_cursor
 from ..models import InboundEvent
 from ..models.inbound import QUERY_KEY
 from ..pipeline import publisher
+from ..pipeline.reporting.spans import TENANT, SafeSpan
 from .deduplication import assign_ids, has_collision
 from .handlers import match_handlers
 from .providers import InboundRequest, Provider, ProviderEvent
@@ -71,12 +72,22 @@ def store_request(
     """Store the new events of a request, count the duplicates and wake the workers."""
     events = parse_events(provider, request)
     headers = select_headers(provider, request)
-    if is_unparsed(events):
-        event = replace(events[0], id=compute_request_id(request))
-        encrypted = encrypt_request(event.id, request)
-        store_events(provider_name, tenant, [event], headers, unparsed_request=encrypted)
-    else:
-        store_events(provider_name, tenant, events, headers)
+    with _trace_request(provider_name, tenant, len(events)) as columns:
+        if is_unparsed(events):
+            events = [replace(events[0], id=compute_request_id(request))]
+            columns["unparsed_request"] = encrypt_request(events[0].id, request)
+        store_events(provider_name, tenant, events, headers, **columns)
+
+
+@contextmanager
+def _trace_request(provider_name: str, tenant: str | None, count: int) -> Iterator[dict[str, str | None]]:
+    """Open a span if TRACING is on, and yield the columns by which the handlers join its trace."""
+    if not current().TRACING:
+        yield {}
+        return
+    attributes = {"webhook.provider": provider_name, **({TENANT: tenant} if tenant else {})}
+    with SafeSpan("webhook.receive", "PRODUCER", {**attributes, "webhook.events": count}) as span:
+        yield {"traceparent": span.traceparent, "tracestate": span.tracestate}
 
 
 def is_unparsed(events: Sequence[ProviderEvent]) -> bool:
@@ -89,7 +100,7 @@ def store_events(
     tenant: str | None,
     events: Sequence[ProviderEvent],
     headers: Mapping[str, str],
-    **columns: str | datetime,
+    **columns: str | datetime | None,
 ) -> None:
     """Store the events that are new, with the values of any further columns, and count the duplicates."""
     if not events:

@@ -237,6 +237,7 @@ class OutboxEntry(models.Model):
         null=True,
         help_text="The span that emitted it (W3C Trace Context), while TRACING is on.",
     )
+    tracestate = models.TextField(null=True)
     attributes = models.TextField(
         null=True, help_text="A JSON object with the attributes that are not in the envelope."
     )

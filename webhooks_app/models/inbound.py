@@ -44,6 +44,9 @@ class InboundEvent(models.Model):
     # If the row is a request that still has to be parsed, its encrypted headers and URLs. They are empty if
     # they could not be kept.
     unparsed_request = models.TextField(null=True)
+    # The W3C Trace Context of the span that stored the event, while TRACING is on.
+    traceparent = models.CharField(max_length=64, null=True)
+    tracestate = models.TextField(null=True)
     state = models.CharField(max_length=16, choices=State, default=State.PENDING)
     attempts = models.PositiveIntegerField(default=0)
     repeats = models.PositiveIntegerField(default=0, help_text="The number of duplicates received.")

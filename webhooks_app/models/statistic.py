@@ -68,6 +68,8 @@ class Statistic(models.Model):
     window_exceeded = models.BigIntegerField(db_default=0)
     dead_lettered = models.BigIntegerField(db_default=0)
     cancelled = models.BigIntegerField(db_default=0)
+    # The total duration of the attempts. It is 0 in summaries, and where it was not recorded.
+    duration_sum_ms = models.BigIntegerField(db_default=0)
     # Set only in latency rows: the number of deliveries, and the sum of their latencies.
     latency_count = models.BigIntegerField(null=True)
     latency_sum_ms = models.BigIntegerField(null=True)

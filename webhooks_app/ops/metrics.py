@@ -32,6 +32,7 @@ from ..pipeline.statistics.totals import (
     DEAD,
     DEAD_BY_CLASS,
     DISABLES,
+    DURATION_SUM,
     DURATIONS,
     FINAL_STATES,
     LATENCIES,
@@ -178,12 +179,11 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
         )
         for last_step in DURATION_BUCKET_STEPS
     ]
-    # Only the bucket counts are stored, so there is no _sum series. prometheus-client then also omits _count.
     yield HistogramMetricFamily(
         "webhook_attempt_duration_seconds",
         "Duration of delivery attempts.",
         [*buckets, ("+Inf", float(sum(count_by_step.values())))],
-        sum_value=None,
+        sum_value=counters[DURATION_SUM, ""] / 1000,
     )
 
 

@@ -273,6 +273,7 @@ class Payload:
     is_cancelled: bool = False
     tenant_id: str | None = None
     about_endpoint_id: int | None = None
+    tracestate: str | None = None
     _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 

@@ -6,6 +6,8 @@ from inspect import isasyncgen, iscoroutine, isgenerator, ismethod
 
 from asgiref.sync import AsyncToSync
 
+from .instrumentation import instrumentation
+
 
 def call_synchronously[T](function: Callable[[T], object], argument: T) -> None:
     """Call a function whose result is not used.
@@ -14,7 +16,8 @@ def call_synchronously[T](function: Callable[[T], object], argument: T) -> None:
         TypeError: The function returned a coroutine or a generator, so its work has not been done. A
             decorator can hide that until the call.
     """
-    result = function(argument)
+    with instrumentation(is_enabled=True):
+        result = function(argument)
     if iscoroutine(result):
         result.close()  # Python would otherwise warn that it was never awaited.
     elif not isgenerator(result) and not isasyncgen(result):

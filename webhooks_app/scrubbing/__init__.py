@@ -15,6 +15,7 @@ from typing import Any
 
 from django.core.signals import request_started
 
+from ..runtime.instrumentation import instrumentation
 from .django_reports import extend_hidden_names
 
 
@@ -34,16 +35,11 @@ def unrecorded() -> Iterator[None]:
 
     Use this around a request to an endpoint or an operator's URL, whose path and query can contain a token.
     """
-    with ExitStack() as stack:
+    with instrumentation(is_enabled=False), ExitStack() as stack:
         if "sentry_sdk" in sys.modules and _register():
             scopes = sys.modules["sentry_sdk.scope"]
             stack.enter_context(scopes.use_isolation_scope(scopes.Scope()))
             stack.enter_context(scopes.use_scope(scopes.Scope()))
-        if "opentelemetry.context" in sys.modules:
-            from opentelemetry import context
-
-            token = context.attach(context.set_value("suppress_instrumentation", True))
-            stack.callback(context.detach, token)
         yield
 
 

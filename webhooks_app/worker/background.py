@@ -11,6 +11,7 @@ from ..db.deadlines import supervise_connections
 from ..db.reconnect import Outage
 from ..db.rejected_writes import describe_error
 from ..db.switchover import refresh_connections
+from ..runtime.instrumentation import instrumentation
 from ..runtime.process import PerProcess
 from ..scrubbing import protect_error_reports
 
@@ -56,7 +57,8 @@ class BackgroundThread:
             self._wakeup.clear()
             try:
                 protect_error_reports()
-                self._poll()
+                with instrumentation(is_enabled=False):
+                    self._poll()
             except Exception as error:  # The next poll retries.
                 message = "The %s thread failed while polling for work (%s). It will retry."
                 logger.error(message, self.name, describe_error(error), exc_info=outage.get_exc_info(error))

@@ -38,6 +38,7 @@ from ..pipeline.scheduling.states import EPOCH, StateLock
 from ..pipeline.sending.in_flight import prepare_sending
 from ..pipeline.sending.send import ConfigCache
 from ..pipeline.work import Lease
+from ..runtime.instrumentation import instrumentation
 from ..scrubbing import protect_error_reports
 from . import polling
 from .background import hold_per_process
@@ -163,7 +164,8 @@ class Worker:
             raise_file_limit()
             dedicate_connections((self.alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and self._recorder.is_empty):
-                self._run_once()
+                with instrumentation(is_enabled=False):
+                    self._run_once()
                 if not self._needs_new_process:
                     self._active_at = time.monotonic()
         finally:

@@ -10,6 +10,7 @@ from django.db import connections
 from ..conf import current
 from ..db.deadlines import supervise_connections
 from ..models import TopicSubscription
+from ..runtime.instrumentation import instrumentation
 from ..topics.claims import claim_subscription, has_claimable_subscription
 from ..topics.reading import read_topic
 from .background import BackgroundThread, hold_per_process
@@ -59,6 +60,7 @@ class TopicThreads(BackgroundThread):
     def _has_capacity(self) -> bool:
         return len(self._readers) < MAX_READER_THREADS and not self._stopping.is_set()
 
+    @instrumentation(is_enabled=False)
     def _read(self, subscription: TopicSubscription) -> None:
         # The slice starts after the first read, so that a slow connection cannot use it up.
         get_deadline = cache(lambda: time.monotonic() + TIME_SLICE_SECONDS)

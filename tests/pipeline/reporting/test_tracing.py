@@ -10,10 +10,12 @@ from django.db import transaction
 from django.utils import timezone
 from opentelemetry import baggage, context, trace
 from opentelemetry.instrumentation.urllib3 import URLLib3Instrumentor
+from opentelemetry.instrumentation.utils import is_instrumentation_enabled
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from tests.pipeline.loopback import endpoint_at, serve
 from tests.support.actions.builders import OPERATOR
@@ -22,7 +24,8 @@ from tests.support.pipeline.driving import committed, committed_in_both, run_pip
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.pipeline.receiver import Receiver, headers_of, reply
-from webhooks_app import endpoints
+from tests.support.providers.requests import NOW, REQUESTS
+from webhooks_app import endpoints, on_event, signals
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.replay import replay
@@ -30,9 +33,14 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.destinations import memory
 from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidEvent
+from webhooks_app.inbound import webhook_handler
+from webhooks_app.inbound.processing import process_due
+from webhooks_app.inbound.providers import PROVIDERS, InboundRequest
+from webhooks_app.inbound.store import store_request
 from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.reporting.spans import _tracer
+from webhooks_app.pipeline.reporting.tracing import _get_server_attributes
 from webhooks_app.worker import inline
 from webhooks_app.worker.loop import Worker
 
@@ -108,6 +116,7 @@ def test_the_receiver_gets_the_trace_of_the_request_that_emitted(
         "webhook.event_id": event.id,
         "webhook.event_type": "order.paid",
         "webhook.attempt": 1,
+        "webhook.tenant_id": endpoint.tenant_id,
     }
 
 
@@ -145,6 +154,7 @@ def test_a_delivery_that_expires_unsent_is_an_error(spans: Spans, receiver: Rece
         "webhook.event_id": event.id,
         "webhook.event_type": "order.paid",
         "webhook.attempts": 0,
+        "webhook.tenant_id": endpoint.tenant_id,
         "webhook.state": "expired",
         "webhook.event_age_seconds": pytest.approx(7_200, abs=120),
     }
@@ -312,3 +322,101 @@ def test_pulled_message_carries_the_trace_of_its_event(spans, configure):
     assert message.headers["traceparent"] == header_of(offered)
     assert parent_of(offered) == emitted.get_span_context().span_id
     assert "url.full" not in offered.attributes
+
+
+def start_request():
+    """Start the span of a web request whose caller has sent its trace context."""
+    headers = {"traceparent": f"00-{7:032x}-{7:016x}-01", "tracestate": "ot=th:8"}
+    return trace.get_tracer("host").start_as_current_span(
+        "POST", TraceContextTextMapPropagator().extract(headers)
+    )
+
+
+def list_contexts():
+    """Return the name, trace ID, trace state and tenant of each of the app's spans."""
+    return {
+        (
+            span.name,
+            span.context.trace_id,
+            span.context.trace_state.to_header(),
+            span.attributes.get("webhook.tenant_id"),
+        )
+        for span in EXPORTER.get_finished_spans()
+        if span.name.startswith("webhook.")
+    }
+
+
+@committed_in_both
+@pytest.mark.parametrize("outbox", ["default", "second"])
+def test_every_span_has_the_tenant_and_the_trace_state(spans, receiver, configure, outbox):
+    configure(TRACING=True, OUTBOX_DATABASES=["default", "second"])
+    endpoint = EndpointFactory(tenant_id="acme")
+    receiver.always(endpoint, reply(410))
+    with start_request():
+        emit_for(endpoint, using=outbox)
+    run_pipeline()
+    names = ("emit", "fan_out", "attempt", "given_up")
+    assert {(f"webhook.{name}", 7, "ot=th:8", "acme") for name in names} <= list_contexts()
+    assert "tracestate" not in headers_of(receiver.requests[0])
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("fails", [False, True])
+def test_handler_belongs_to_the_trace_of_the_request(spans, fails):
+    sample = next(sample for sample in REQUESTS.values() if sample.provider == "stripe" and sample.events)
+
+    @webhook_handler("stripe", "*")
+    def handle(webhook):
+        emit("order.paid", {}, tenant="acme")
+        if fails:
+            raise ValueError("s3cr3t")
+
+    request = InboundRequest(sample.body.encode(), {}, url=sample.url, now=NOW)
+    with start_request():
+        store_request("stripe", "acme", PROVIDERS["stripe"], request)
+    process_due()
+
+    assert list_contexts() == {
+        (f"webhook.{name}", 7, "ot=th:8", "acme") for name in ("receive", "handle", "emit")
+    }
+    [received], [handled], [emitted] = map(spans, ("receive", "handle", "emit"))
+    assert (parent_of(handled), parent_of(emitted)) == (received.context.span_id, handled.context.span_id)
+    assert bool(error_of(handled)) == fails
+    assert "s3cr3t" not in handled.to_json()
+
+
+@pytest.mark.django_db
+def test_http_batch_has_client_spans(spans, receiver):
+    endpoint = EndpointFactory(batch={"max_events": 2, "max_seconds": 1})
+    emit_for(endpoint, 2)
+    run_pipeline()
+    assert [
+        (span.kind, span.attributes["http.request.method"], span.attributes["http.response.status_code"])
+        for span in spans("attempt")
+    ] == [(SpanKind.CLIENT, "POST", 200)] * 2
+
+
+@pytest.mark.parametrize(
+    ("url", "port"), [("https://a.test/", 443), ("amqps://a.test/v", 5671), ("rediss://a.test:7000/s", 7000)]
+)
+def test_port_follows_the_scheme(configure, url, port):
+    configure(DESTINATIONS=["rabbitmq", "redis"])
+    _get_server_attributes.cache_clear()
+    assert _get_server_attributes(url)["server.port"] == port
+
+
+@committed
+def test_listeners_and_receivers_stay_instrumented(receiver, worker, until):
+    seen = {}
+
+    def receive(**_):
+        seen["receiver"] = is_instrumentation_enabled()
+
+    on_event("order.*")(lambda event: seen.update(listener=is_instrumentation_enabled()))
+    signals.attempt_recorded.connect(receive)  # The reference is weak.
+    endpoint = EndpointFactory()
+    worker()
+    emit_for(endpoint)
+    until(lambda: len(seen) == 2)
+    signals.attempt_recorded.disconnect(receive)
+    assert seen == {"receiver": True, "listener": True}

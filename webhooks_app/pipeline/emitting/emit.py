@@ -55,7 +55,7 @@ _django_default = DjangoJSONEncoder().default
 class Draft:
     """An event whose values, except `data`, have been validated.
 
-    `event_id` is None if an ID is to be generated. `traceparent` is set by `spans`, not by the caller.
+    `event_id` is None if an ID is to be generated. The trace context is set by `spans`, not by the caller.
     `path` is the event's position in a list, which is used as a prefix for error paths.
     """
 
@@ -75,6 +75,7 @@ class Draft:
     # For a model event, the result of `core.matching.debounce.get_row_key()`.
     row_key: str = ""
     traceparent: str | None = None
+    tracestate: str | None = None
     # A JSON object with the attributes that are not in the envelope.
     attributes: str | None = None
     # The time that receivers see for a relayed event. Retention is always based on `occurred_at`.
@@ -131,6 +132,7 @@ class _OutboxRow(NamedTuple):
     expires_at: datetime | None
     failures: int
     traceparent: str | None
+    tracestate: str | None
     attributes: str | None
     channels: str | None
     deliver_at: datetime | None
@@ -422,6 +424,7 @@ def _build_row(
         expires_at=draft.expires_at,
         failures=0,
         traceparent=draft.traceparent,
+        tracestate=draft.tracestate,
         attributes=build_attributes(draft),
         channels=draft.channels,
         deliver_at=draft.deliver_at,

@@ -15,9 +15,9 @@ from ...models.event import REPLAY_COPY_ALIAS
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..work import Payload
 
-# An event's body, or None if it has been removed, the `traceparent` and `attributes` of its outbox entry, and
-# whether the entry is canceled.
-StoredBody = tuple[bytes | None, str | None, str | None, bool]
+# An event's body, or None if it has been removed, the `traceparent`, `tracestate` and `attributes` of its
+# outbox entry, and whether the entry is canceled.
+StoredBody = tuple[bytes | None, str | None, str | None, str | None, bool]
 Bodies = dict[int, StoredBody]
 
 # `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
@@ -35,6 +35,7 @@ _READ_PAYLOADS = """
         e.replay,
         e.partner_id,
         o.traceparent,
+        o.tracestate,
         o.attributes,
         COALESCE(e.subject, e.owner_kind || '/' || e.owner_id) AS subject,
         e.environment,
@@ -63,6 +64,7 @@ class _PayloadRow(NamedTuple):
     replay: Any
     partner_id: str | None
     traceparent: str | None
+    tracestate: str | None
     attributes: str | None
     subject: str | None
     environment: str
@@ -107,7 +109,7 @@ def build_payloads(
             continue
         body = None if row.body is None else bytes(row.body)
         payloads[row.id] = _build_payload(
-            row, (body, row.traceparent, row.attributes, row.is_cancelled), days
+            row, (body, row.traceparent, row.tracestate, row.attributes, row.is_cancelled), days
         )
         if row.body is None and row.outbox_alias is not None and row.outbox_alias != alias:
             by_outbox.setdefault(row.outbox_alias, []).append(row)
@@ -135,6 +137,7 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
                 original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
             ),
             original.traceparent,
+            original.tracestate,
             original.attributes,
             original.is_cancelled,
         )
@@ -144,7 +147,7 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
 
 
 _READ_OUTBOX_BODIES = """
-    SELECT id, event_id, body, traceparent, attributes, cancelled_at IS NOT NULL AS is_cancelled
+    SELECT id, event_id, body, traceparent, tracestate, attributes, cancelled_at IS NOT NULL AS is_cancelled
     FROM webhooks_app_outboxentry
     WHERE id IN %(ids)s
 """
@@ -156,8 +159,8 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
         with open_cursor(outbox_alias) as tx:
             tx.execute(_READ_OUTBOX_BODIES, {"ids": [row.outbox_id for row in rows]})
             stored = {
-                (key, event_id): (bytes(body), traceparent, attributes, is_cancelled)
-                for key, event_id, body, traceparent, attributes, is_cancelled in tx.fetchall()
+                (key, event_id): (bytes(body), traceparent, tracestate, attributes, is_cancelled)
+                for key, event_id, body, traceparent, tracestate, attributes, is_cancelled in tx.fetchall()
             }
         # A former primary lacks the events that another worker has fanned out from the new one.
         found = [row for row in rows if (row.outbox_id, row.public_id) in stored]
@@ -167,11 +170,13 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
         if outbox_alias in connections:
             close_if_broken(outbox_alias, error)  # The next query reconnects.
         return {}
-    return {row.id: stored.get((row.outbox_id, row.public_id), (None, None, None, False)) for row in rows}
+    return {
+        row.id: stored.get((row.outbox_id, row.public_id), (None, None, None, None, False)) for row in rows
+    }
 
 
 def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
-    body, traceparent, attributes, is_cancelled = stored
+    body, traceparent, tracestate, attributes, is_cancelled = stored
     return Payload(
         row.public_id,
         row.type,
@@ -179,6 +184,7 @@ def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | Non
         retention_days=days[row.tenant_id],
         partner_id=row.partner_id,
         traceparent=traceparent,
+        tracestate=tracestate,
         attributes=attributes,
         subject=row.subject,
         environment=row.environment,

@@ -53,7 +53,8 @@ _COLUMNS = """
     {deliver} AS deliver_at,
     {cancelled} AS cancelled_at,
     row_key,
-    length(body) AS body_bytes
+    length(body) AS body_bytes,
+    tracestate
 """
 # The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
@@ -103,6 +104,7 @@ class Entry:
     cancelled_at: str | None = None
     row_key: str | None = None
     body_bytes: int | None = None
+    tracestate: str | None = None
 
 
 @cache

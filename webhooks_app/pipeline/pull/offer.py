@@ -126,7 +126,7 @@ def _sign_delivery(
         return SentRequest(failure)
     message = prepared.message
     if current().TRACING:
-        message = replace(message, traceparent=tracing.trace_offer(config, message, prepared.traceparent))
+        message = replace(message, traceparent=tracing.trace_offer(config, message, prepared.payload))
     try:
         headers = https.build_request_headers(config, message, signing.sign_message(config, message))
     except signing.HEADER_ERRORS as error:

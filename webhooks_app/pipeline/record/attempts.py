@@ -238,7 +238,7 @@ def count_attempts(
         over_quota: endpoints whose owners have used up their storage. Their attempts are counted without the
             event type and status code.
     """
-    attempts: Counter[Group] = Counter()
+    attempts: dict[Group, list[int]] = defaultdict(list)
     states: dict[Group, Counter[str]] = defaultdict(Counter)
     for attempt in evaluated:
         if attempt.delivery.is_ping or attempt.awaits_receipt:
@@ -250,7 +250,7 @@ def count_attempts(
             group = get_scheduler_state().statistic_group_limiter.limit(
                 group, attempt.endpoint.slot_owner, now
             )
-        attempts[group] += 1
+        attempts[group].append(attempt.result.duration_ms)
         if attempt.fails_permanently:
             states[group][attempt.outcome.state] += 1
     add_counts(tx, attempts, states, now, samples=measure_attempts(tx, evaluated))

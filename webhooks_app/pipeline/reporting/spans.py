@@ -1,8 +1,8 @@
 """Create OpenTelemetry spans, and trace `emit()`. `tracing` has the spans of a worker.
 
 Callers check the TRACING setting first, so OpenTelemetry is not imported while it is off. The outbox entry
-stores the `traceparent` of its `emit()` call, so spans in other processes join the same trace. Errors from
-tracers and exporters are logged and do not affect deliveries.
+stores the context of its `emit()` call, and an inbound event that of its request, so spans in other processes
+join the same trace. Errors from tracers and exporters are logged and do not affect deliveries.
 """
 
 import logging
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol, Self
 
 from ... import __version__
 from ...core.http.headers import TRACEPARENT
@@ -25,21 +25,30 @@ if TYPE_CHECKING:
 logger = logging.getLogger("webhooks_app.pipeline")
 
 Attributes = Mapping[str, str | float]
+TENANT = "webhook.tenant_id"
+
+
+class Origin(Protocol):
+    """An event, with its tenant and the W3C Trace Context of the span that stored it."""
+
+    @property
+    def tenant_id(self) -> str | None: ...
+    @property
+    def traceparent(self) -> str | None: ...
+    @property
+    def tracestate(self) -> str | None: ...
 
 
 @contextmanager
 def trace_emit(drafts: Sequence[Draft]) -> Iterator[Sequence[Draft]]:
-    """Open a span for an `emit()` call, and yield the drafts with its `traceparent`."""
+    """Open a span for an `emit()` call, and yield the drafts with its context."""
     attributes: dict[str, str | int] = {"webhook.events": len(drafts)}
     if len({each.type for each in drafts}) == 1:
         attributes["webhook.event_type"] = drafts[0].type
-    span = SafeSpan("webhook.emit", "PRODUCER", attributes)
-    try:
-        yield [replace(each, traceparent=span.traceparent) for each in drafts]
-    except Exception as error:
-        span.end(type(error).__name__)
-        raise
-    span.end()
+    if len({each.tenant_id for each in drafts}) == 1 and drafts[0].tenant_id:
+        attributes[TENANT] = drafts[0].tenant_id
+    with SafeSpan("webhook.emit", "PRODUCER", attributes) as span:
+        yield [replace(each, traceparent=span.traceparent, tracestate=span.tracestate) for each in drafts]
 
 
 class _ErrorSuppressor:
@@ -59,7 +68,10 @@ suppress_errors = _ErrorSuppressor()
 
 
 class SafeSpan:
-    """A span that never raises. `traceparent` is None if no tracer is configured."""
+    """A span that never raises. `traceparent` is None if no tracer is configured.
+
+    It belongs to the trace and the tenant of its `origin`. As a context manager, it ends with the block.
+    """
 
     def __init__(
         self,
@@ -67,22 +79,46 @@ class SafeSpan:
         kind: str,
         attributes: Attributes,
         *,
-        parent: str | None = None,
+        origin: Origin | None = None,
         started_ns: int | None = None,
     ) -> None:
         self.traceparent: str | None = None
+        self.tracestate: str | None = None
         self._span: Span | None = None
         with suppress_errors:
             from opentelemetry.trace import SpanKind
 
             # Without a parent, the span joins the caller's current trace, such as that of a web request.
-            context = None if parent is None else _extract_context(parent)
+            context = None
+            if origin is not None and origin.traceparent:
+                context = _extract_context(origin.traceparent, origin.tracestate)
+            if origin is not None and origin.tenant_id:
+                attributes = {**attributes, TENANT: origin.tenant_id}
             self._span = _tracer().start_span(
                 name, context, SpanKind[kind], attributes, start_time=started_ns
             )
             ids = self._span.get_span_context()
             if ids.is_valid:
                 self.traceparent = f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"
+                self.tracestate = ids.trace_state.to_header() or None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.end(kind.__name__ if kind else "")
+
+    @contextmanager
+    def make_current(self) -> Iterator[None]:
+        """Make this the parent of the spans that a block starts."""
+        if self._span is None:
+            yield
+            return
+        from opentelemetry.trace import use_span
+
+        # An exception's message can contain an event's data.
+        with use_span(self._span, record_exception=False, set_status_on_exception=False):
+            yield
 
     def end(self, error: str = "", attributes: Attributes | None = None) -> None:
         """End the span, and mark it as failed if there is an error code."""
@@ -107,8 +143,8 @@ def _tracer() -> Tracer:
 
 
 @lru_cache(maxsize=1024)
-def _extract_context(traceparent: str) -> Context:
+def _extract_context(traceparent: str, tracestate: str | None) -> Context:
     """Return the context of a span in another process. An invalid `traceparent` gives an empty context."""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    return TraceContextTextMapPropagator().extract({TRACEPARENT: traceparent})
+    return TraceContextTextMapPropagator().extract({TRACEPARENT: traceparent, "tracestate": tracestate or ""})

@@ -60,7 +60,7 @@ def send_delivery(
     if isinstance(prepared, SentRequest):
         return SendResult(delivery, payload, prepared, lease.now(started))
     if current().TRACING:
-        sent = yield from tracing.exchange(prepared.config, prepared.message, prepared.traceparent)
+        sent = yield from tracing.exchange(prepared.config, prepared.message, prepared.payload)
     else:
         sent = yield from https.exchange(prepared.config, prepared.message)
     return SendResult(delivery, payload, sent, lease.now(time.monotonic()))
@@ -90,7 +90,7 @@ class PreparedMessage:
 
     config: EndpointConfig
     message: Message
-    traceparent: str | None
+    payload: Payload
 
 
 def prepare_message(
@@ -132,7 +132,7 @@ def prepare_message(
     # A replay gets a new deduplication ID, which its retries share.
     elif delivery.started > delivery.created:
         message.unique = f"{message.event_id}/{delivery.started:.3f}"
-    return PreparedMessage(config, message, payload.traceparent)
+    return PreparedMessage(config, message, payload)
 
 
 def _check_owner(endpoint: EndpointSnapshot, payload: Payload) -> bool:

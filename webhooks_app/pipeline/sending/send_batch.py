@@ -140,9 +140,9 @@ def _send_batch(
         messages = [each.message for _, each in ready]
         start_deadline = get_start_deadline(lease, deliveries[0].endpoint_id, started)
         if current().TRACING:
-            parents = [each.traceparent for _, each in ready]
+            origins = [each.payload for _, each in ready]
             responses = yield from tracing.exchange_batch(
-                config, messages, parents, start_deadline=start_deadline, in_order=in_order
+                config, messages, origins, start_deadline=start_deadline, in_order=in_order
             )
         else:
             responses = yield from batches.exchange(

@@ -21,7 +21,7 @@ from .groups import Group
 DELIVERED, RETRIED, FAILED = Statistic.Outcome.values
 _KEY = "at, endpoint_id, event_type, outcome, error, http_status, latency"
 _STATE_COLUMNS = Statistic.STATE_COLUMNS
-_COUNTERS = ("count", "latency_count", "latency_sum_ms")
+_COUNTERS = ("count", "duration_sum_ms", "latency_count", "latency_sum_ms")
 _ATTEMPT_TYPES = get_column_types(Statistic, f"{_KEY}, {', '.join(_COUNTERS)}")
 _ALL_TYPES = get_column_types(Statistic, f"{_KEY}, {', '.join(_COUNTERS)}, {', '.join(_STATE_COLUMNS)}")
 ADD_ON_CONFLICT = f"ON CONFLICT ({_KEY}) DO UPDATE SET " + ", ".join(
@@ -47,13 +47,8 @@ _READ_DELIVERY_DETAILS = """
 def count_delivered(tx: Tx, attempt: Attempt, now: datetime, samples: Sequence[LatencySample]) -> None:
     """Count an attempt as successful when its receipt arrives."""
     status, latency = attempt.http_status or 0, get_bucket(attempt.duration_ms)
-    add_counts(
-        tx,
-        {Group(attempt.endpoint_id, attempt.event_type, DELIVERED, "", status, latency): 1},
-        {},
-        now,
-        samples=samples,
-    )
+    group = Group(attempt.endpoint_id, attempt.event_type, DELIVERED, "", status, latency)
+    add_counts(tx, {group: [attempt.duration_ms]}, {}, now, samples=samples)
 
 
 def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery]) -> None:
@@ -72,12 +67,12 @@ def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery])
         group = Group(delivery.endpoint_id, event_type or "", FAILED, delivery.error, 0, Statistic.NO_REQUEST)
         owner = (tenant_id, None) if partner_id is None else (None, partner_id)
         states[limiter.limit(group, owner, now)][delivery.state] += 1
-    add_counts(tx, dict.fromkeys(states, 0), states, now)
+    add_counts(tx, dict.fromkeys(states, ()), states, now)
 
 
 def add_counts(
     tx: Tx,
-    attempts: Mapping[Group, int],
+    attempts: Mapping[Group, Sequence[int]],
     states: Mapping[Group, Counter[str]],
     now: datetime,
     *,
@@ -85,7 +80,7 @@ def add_counts(
 ) -> None:
     """Add attempts, final states and latencies to the current minute, with one statement.
 
-    Each group in `states` must be in `attempts`.
+    `attempts` has the duration of each attempt in milliseconds. Each group in `states` must be in `attempts`.
     """
     if not attempts:
         return
@@ -96,12 +91,13 @@ def add_counts(
         (
             minute,
             *group,
-            count,
+            len(durations),
+            sum(durations),
             None,
             None,
             *(states[group][column] if group in states else 0 for column in columns),
         )
-        for group, count in sorted(attempts.items())
+        for group, durations in sorted(attempts.items())
     ]
     # Latency rows are marked by a negative endpoint ID (see `Statistic`). All samples of the batch are stored
     # under the ID of a single endpoint, whichever endpoints they came from, so that they need few rows. This
@@ -116,6 +112,7 @@ def add_counts(
             "",
             0,
             bucket,
+            0,
             0,
             len(values),
             round(sum(values) * 1000),

@@ -23,6 +23,7 @@ from ...models.access import DISABLE_ENTRIES
 from ...models.statistic import statistic_sums
 
 ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables"
+DURATION_SUM = "duration_sum"
 FINAL_STATES = "final_states"
 DEAD_BY_CLASS = "dead_by_class"
 SWEEP_REPAIRS = "sweep_repairs"
@@ -78,6 +79,7 @@ def read_totals(alias: str) -> Totals:
 
     - ATTEMPTS is labeled by error code, with "" for a success.
     - DURATIONS is labeled by the bucket of `core.monitoring.histogram`.
+    - DURATION_SUM is the attempts' total duration in milliseconds, and has no label.
     - DISABLES is labeled by the reason for disabling an endpoint.
     - DEAD counts the deliveries that finished without success, and has no label.
     - FINAL_STATES counts those deliveries by state, and DEAD_BY_CLASS counts them by event class.
@@ -151,10 +153,13 @@ def _count_period(alias: str, *, since: datetime, until: datetime | None = None)
     counts = _count_latencies(alias, since, until)
     attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.ALL_ENDPOINTS).order_by()
     attempts = attempts.filter(**_between("at", since, until))
-    groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(**statistic_sums())
+    groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(
+        Sum("duration_sum_ms"), **statistic_sums()
+    )
     for group in groups:
         counts[ATTEMPTS, group["error"]] += group["total_attempts"]
         counts[DURATIONS, str(group["latency"])] += group["total_attempts"]
+        counts[DURATION_SUM, ""] += group["duration_sum_ms__sum"]
         if group["outcome"] == Statistic.Outcome.FAILED:
             counts[DEAD, ""] += group["total"]
             counts.update(

@@ -21,7 +21,7 @@ from .actions.access.portal_links import revoke_link
 from .actions.endpoints.fields import ErrorCollector, clean_text
 from .actions.endpoints.lifecycle import delete_endpoint
 from .actions.python_caller import SYSTEM_ACTOR, Reference, resolve_id_argument
-from .actions.retention.erase import count_erasable, erase
+from .actions.retention.erase import erase, try_to_count
 from .actions.retention.erase_events import withdraw_pending
 from .conf import current
 from .events import write_waiting_events
@@ -109,15 +109,18 @@ def _remove_access_and_endpoints(actor: Actor, tenant_id: str) -> dict[str, int]
     }
 
 
-def preview_removal(tenant: Reference, *, actor: Actor) -> dict[str, int]:
-    """Return the counts that `remove_tenant()` would report. It raises the same exceptions."""
+def preview_removal(tenant: Reference, *, actor: Actor) -> dict[str, int | None]:
+    """Return the counts that `remove_tenant()` would report, or raise its exceptions.
+
+    `payloads` is None if counting takes too long.
+    """
     tenant_id = _check_request(actor, tenant)
     return {
         "api_keys": _select_keys(tenant_id).count(),
         "portal_links": _select_links(tenant_id).count(),
         "topic_subscriptions": _select_subscriptions(tenant_id).count(),
         "endpoints": _select_endpoints(tenant_id).count(),
-        "payloads": count_erasable(actor, tenant_id=tenant_id),
+        "payloads": try_to_count({"tenant_id": tenant_id}),
     }
 
 

@@ -10,8 +10,9 @@ from playwright.sync_api import expect
 
 from tests.browser.inspector import MEASURE_OVERFLOW, PICTURES
 from tests.browser.scene import BROKEN
+from tests.support.actions.builders import make_event
 from tests.support.pages.admin import list_url, settings_url, verb_url
-from webhooks_app.models import Delivery
+from webhooks_app.models import Delivery, Job
 
 
 @pytest.fixture
@@ -88,6 +89,25 @@ def test_attempt_columns_fit_on_a_laptop_screen(scene, page, inspector):
     assert page.locator(".results").evaluate("list => list.scrollWidth - list.clientWidth") == 0
 
 
+def test_payloads_are_erased_after_their_count(scene, page, inspector):
+    for number in "123":
+        make_event(owner_kind="order", owner_id=number)
+    page.goto(list_url("event"))
+    inspector.check("events-to-erase")
+    page.get_by_role("link", name="Erase payloads").click()
+    page.get_by_label("Owners").fill("order/1\norder/2")
+    inspector.check("erasure")
+    page.get_by_role("button", name="Count").click()
+    page.get_by_role("button", name="Back").click()
+    expect(page.get_by_label("Owners")).to_have_value("order/1\norder/2")
+    page.get_by_role("button", name="Count").click()
+    expect(page.locator("body")).to_contain_text("Payloads to erase: 2.")
+    inspector.check("erasure-count")
+    page.get_by_role("button", name="Erase", exact=True).click()
+    expect(page.locator("body")).to_contain_text("The job has started")
+    assert Job.objects.get().params["owners"] == [["order", "1"], ["order", "2"]]
+
+
 def test_tenant_is_removed_after_confirmation(scene, page, inspector):
     endpoint = scene.webhook("acme", "Order sync")
     page.goto(list_url("tenant"))
@@ -96,6 +116,9 @@ def test_tenant_is_removed_after_confirmation(scene, page, inspector):
     page.get_by_label("Tenant ID:", exact=True).fill("acme")
     page.get_by_label("Tenant ID again").fill("acme")
     inspector.check("tenant-removal")
+    page.get_by_role("button", name="Count").click()
+    expect(page.locator("body")).to_contain_text("Endpoints to delete: 1.")
+    inspector.check("tenant-removal-counts")
     page.get_by_role("button", name="Remove", exact=True).click()
     expect(page.locator("body")).to_contain_text("The job has started")
     endpoint.refresh_from_db()

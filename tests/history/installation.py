@@ -62,14 +62,16 @@ SELECT row_number() OVER (ORDER BY age DESC, tenant) AS n, tenant, subject, has_
     CASE WHEN is_delayed THEN %(now)s - age + interval '2 minutes' END AS deliver_at
 FROM events"""
 _ENTRIES = """INSERT INTO webhooks_app_outboxentry (event_id, type, tenant_id, identity_id, subject,
-    environment, body, occurred_at, recorded_at, deliver_at, dispatched_at, failures, transaction_id)
+    environment, body, occurred_at, recorded_at, deliver_at, dispatched_at, failures, transaction_id,
+    owner_kind, owner_id, sequence)
 SELECT 'evt_' || lpad(n::text, 26, '0'), 'order.paid', tenant, subject, subject, 'live', '{"data": {}}',
-    occurred_at, at, deliver_at, at, 0, NULL
+    occurred_at, at, deliver_at, at, 0, NULL, 'order', subject, n
 FROM planned ORDER BY n"""
 _EVENTS = """INSERT INTO webhooks_app_event (public_id, type, tenant_id, identity_id, subject, environment,
-    occurred_at, recorded_at, deliver_at, outbox_alias, outbox_id, fanned_out_at, fan_out_cursor)
+    occurred_at, recorded_at, deliver_at, outbox_alias, outbox_id, fanned_out_at, fan_out_cursor,
+    owner_kind, owner_id)
 SELECT event_id, type, tenant_id, identity_id, subject, environment, occurred_at, recorded_at, deliver_at,
-    'default', id, dispatched_at, 0
+    'default', id, dispatched_at, 0, owner_kind, owner_id
 FROM webhooks_app_outboxentry ORDER BY id"""
 _DELIVERIES = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, attempts, step,
     deferrals, lapses, position, occurred_at, last_error, delayed_until, first_delivered_at, created_at,

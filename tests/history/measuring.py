@@ -121,7 +121,7 @@ def rolled_back():
 
 
 def _create_api_client(**scope):
-    key = create_api_key(OPERATOR, permissions=ALL, **scope).key
+    key = create_api_key(OPERATOR, permissions=[*ALL, "events:erase"], **scope).key
     return Client(headers={"authorization": f"Bearer {key}"})
 
 

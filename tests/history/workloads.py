@@ -160,6 +160,8 @@ _API_CHANGES = [
     post("acme", API + "/events", {"type": "order.paid", "data": {}}),
     post("acme", API + "/events/batch", {"events": [{"type": "order.paid", "data": {}}]}),
     post("acme", API + "/webhooks", {"url": "https://new.hooks.test/", "events": ["*"]}),
+    post("acme", API + "/erasures", {"identity_id": "order-1"}),
+    post("acme", API + "/erasures", {"identity_id": "order-1", "confirm": True}, job="erase"),
     post("acme", API + "/webhooks/match", {"type": "order.paid"}),
     request("acme", "PATCH", API + "/webhooks/{acme}", {"enabled": True}, prepare=disable_endpoint),
     request("acme", "DELETE", API + "/webhooks/{acme}", {}),
@@ -263,22 +265,31 @@ _ADMIN = [
     post("staff", ADMIN + "/job/recover_all/", LAST_HOUR, grows=ALL_ENDPOINTS),
     post("staff", ADMIN + "/job/recover_all/", LAST_HOUR | CONFIRMED, job="recover_all", grows=ALL_ENDPOINTS),
     post("staff", ADMIN + "/tenant/remove/", {"tenant": "small", "repeated": "small"}),
+    post(
+        "staff", ADMIN + "/tenant/remove/", {"tenant": "small", "repeated": "small"} | CONFIRMED, job="erase"
+    ),
+    post("staff", ADMIN + "/event/erase/", {"owners": "order/order-1"}),
+    post("staff", ADMIN + "/event/erase/", {"owners": "order/order-1"} | CONFIRMED, job="erase"),
 ]
 _COMMANDS = [
     command("webhooks_doctor", codes=(0, 1), grows=ALL_ENDPOINTS),
     command("webhooks_erase --tenant small --yes", job="erase"),
     command("webhooks_erase --tenant small --subject order-1 --yes", job="erase"),
     command("webhooks_erase --tenant small --identity order-1 --yes", job="erase"),
-    command(
-        "webhooks_erase --tenant acme --subject order-1 --yes",
-        job="erase",
-        grows={"events": "An erasure reads all events of its tenant."},
-        has_steps=True,
+    *(
+        command(f"webhooks_erase {tenant}{selection} --yes", job="erase")
+        for tenant in ("", "--tenant acme ")
+        for selection in (
+            "--subject order-1",
+            "--identity order-1",
+            "--owner order/order-1",
+            "--event {event}",
+        )
     ),
     command(
-        "webhooks_erase --identity order-1 --yes",
+        "webhooks_erase --channel eu --yes",
         job="erase",
-        grows={"events": "Only an index that `emit()` writes to could find these entries without a tenant."},
+        grows={"events": "Channels have no index."},
         has_steps=True,
     ),
     command("webhooks_remove_tenant small --yes", job="erase"),

@@ -40,10 +40,14 @@ class RemovalForm(forms.Form):
 
 def _count(actor: Actor, _: None, values: dict[str, Any]) -> Summary:
     counts = preview_removal(values["tenant"], actor=actor)
-    if not any(counts.values()):
+    if all(count == 0 for count in counts.values()):
         text = "This tenant has nothing to remove. Check its ID, which is case-sensitive."
         return Summary(text, can_run=False)
-    found = " ".join(f"{label}: {counts[name]:,}." for name, label in _LABELS.items())
+    found = " ".join(
+        f"{_LABELS[name]}: {'too many to count' if count is None else format(count, ',')}."
+        for name, count in counts.items()
+        if count != 0
+    )
     return Summary(f"{found} You cannot undo this.")
 
 

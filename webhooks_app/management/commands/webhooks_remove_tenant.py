@@ -26,10 +26,12 @@ class Command(DatabaseCommand):
         """Count the tenant's objects, or remove them and wait for the erasure to finish."""
         if not yes:
             counts = preview_removal(tenant, actor=ACTOR)
-            if not any(counts.values()):
+            if all(count == 0 for count in counts.values()):
                 self.stdout.write(NOTHING_FOUND)
                 return
-            found = ", ".join(f"{count} {name}" for name, count in counts.items())
+            found = ", ".join(
+                f"{'many' if count is None else count} {name}" for name, count in counts.items()
+            )
             self.stdout.write(f"found: {found}; run again with --yes to remove them")
             return
         removal = remove_tenant(tenant, actor=ACTOR)

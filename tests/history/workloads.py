@@ -286,12 +286,7 @@ _COMMANDS = [
             "--event {event}",
         )
     ),
-    command(
-        "webhooks_erase --channel eu --yes",
-        job="erase",
-        grows={"events": "Channels have no index."},
-        has_steps=True,
-    ),
+    command("webhooks_erase --channel eu", grows={"events": "Channels have no index."}),
     command("webhooks_remove_tenant small --yes", job="erase"),
     command("webhooks_recover {acme} --since {hour_ago}", job="recover"),
     command("webhooks_recover {small} --since {month_ago}", job="recover"),

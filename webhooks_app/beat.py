@@ -27,7 +27,8 @@ def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> 
     do the other work on their own timers.
     """
     # This message expires later than the others, so that a long queue does not prevent pruning.
-    prune = _build_entry(PRUNE, PRUNE_INTERVAL_SECONDS, queue) | {"schedule": PRUNE_CHECK_SECONDS}
+    prune = _build_entry(PRUNE, PRUNE_INTERVAL_SECONDS, queue)
+    prune["schedule"] = PRUNE_CHECK_SECONDS
     prune["options"]["headers"] = {IF_DUE_HEADER: True}
     return {
         "webhooks-tick": _build_entry(TICK, SWEEP_INTERVAL_SECONDS, queue),

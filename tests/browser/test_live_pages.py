@@ -5,9 +5,11 @@ from django.contrib.sessions.models import Session
 from playwright.sync_api import expect
 
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR
+from tests.support.actions.jobs import one_batch
 from tests.support.pages.admin import page_url
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries.attempt import send_test
+from webhooks_app.actions.endpoints.lifecycle import pause
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.jobs.recover import recover
 
@@ -61,7 +63,7 @@ def test_one_button_recovers_and_the_page_follows(scene, inspector, customer, en
     customer.reads("3 events were missed.", "order 4", "500 Internal Server Error")
     inspector.check("live-endpoint")
     customer.presses("Recover 3")
-    customer.reads("Recovering 3 events", "0 queued")
+    customer.reads("Recovering 3 events", "0 of 3 queued")
     inspector.check("live-recovering")
     page.get_by_role("button", name="Cancel recovery").focus()
     scene.work()
@@ -208,3 +210,23 @@ def test_buttons_that_scripts_show_do_not_move_the_page(customer, endpoint):
     with_scripts = list(measure_pages())
     page.route("**/*.js", lambda route: route.fulfill(content_type="text/javascript", body=""))
     assert list(measure_pages()) == with_scripts
+
+
+def test_a_canceled_recovery_of_a_paused_endpoint(
+    inspector, customer, admin_client, live_server, endpoint, monkeypatch
+):
+    monkeypatch.setattr("webhooks_app.actions.jobs.recover.BATCH_SIZE", 2)
+    pause(OPERATOR, endpoint)
+    job = one_batch(recover(OPERATOR, endpoint, since=endpoint.created_at))
+    page = customer.page
+    page.goto(f"/portal/recoveries/{job.public_id}/")
+    customer.reads("2 of 3 queued", "held until it is resumed")
+    page.get_by_role("button", name="Cancel recovery").click()
+    customer.reads("Recovery canceled", "0 of 2 delivered", "Remaining: 1.", "held until it is resumed")
+    inspector.check("recovery-canceled")
+
+    session = admin_client.cookies["sessionid"].value
+    page.context.add_cookies([{"name": "sessionid", "value": session, "url": live_server.url}])
+    page.goto(page_url("job", job.pk))
+    expect(page.locator("#wh-progress")).to_contain_text("Remaining: 1.")
+    inspector.check("job-canceled")

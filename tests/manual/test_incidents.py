@@ -270,7 +270,7 @@ def test_recover_everyone(customers, wait):
     for queued_count in (len(owed), 0):
         result = run_documented("webhooks_recover", yes=True, replace=since)
         assert f"Deliveries queued: {queued_count}\n" in result.out
-        assert result.err.endswith(f": {queued_count} of {queued_count}\n")
+        assert result.err.endswith(f": {queued_count} of {queued_count} queued.\n")
         wait(seconds=1)
         assert customers.read() == sorted(owed)
     endpoints.resume(hooks["paused"])
@@ -319,7 +319,7 @@ def test_withdraw_wrong_events(customers, wait):
     assert not OutboxEntry.objects.exclude(cancelled_at=None).exists()
     result = run_documented("webhooks_withdraw", yes=True, replace=period)
     assert result.out.endswith(f"Withdrawn: 24\n{report}")
-    assert result.err.endswith(": 24 of 24\n")
+    assert result.err.endswith(": 24 of 24 withdrawn.\n")
     repeated = run_documented("webhooks_withdraw", yes=True, replace=period)
     assert repeated.out.endswith(f"Withdrawn: 0\nWithdrawn, canceled or removed earlier: 24\n{report}")
 

@@ -53,8 +53,8 @@ class RotateForm(TrimMixin, forms.Form):
 class RecoverForm(TrimMixin, forms.Form):
     """Selects events by time range. Times are in the current time zone."""
 
-    since = TimestampField(help_text="Events that occurred at or after this time.")
-    until = TimestampField(required=False, help_text="Events that occurred before this time.")
+    since = TimestampField(help_text="Events that were emitted at or after this time.")
+    until = TimestampField(required=False, help_text="Events that were emitted before this time.")
 
 
 def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
@@ -264,10 +264,11 @@ ACTIONS = {
 PAGE_SIZE = 50
 
 
-class MissedForm(RecoverForm):
+class MissedForm(TrimMixin, forms.Form):
     """Selects the time range of the missed events to list."""
 
     since = TimestampField(required=False, help_text="Leave blank to include all stored events.")
+    until = TimestampField(required=False, help_text="Events that occurred before this time.")
 
 
 def render_missed_page(model_admin: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -> HttpResponse:

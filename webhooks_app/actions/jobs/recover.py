@@ -7,7 +7,7 @@ In this module, `error_field` is the request field for which an error is reporte
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
@@ -108,7 +108,7 @@ def count_from_earliest(endpoint: Endpoint) -> int:
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
     """Return how many events `catch_up` would queue, and whether it would omit any missed events.
 
-    A catch-up omits events that were emitted before `since`, have expired, were erased or may be past their
+    A catch-up omits events that occurred before `since`, have expired, were erased or may be past their
     retention period. Call this outside a transaction.
 
     Raise InvalidRequest if there are too many events for one job, or TooManyRequests if too many searches are
@@ -120,9 +120,7 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
-        time_range = TimeRange.clamp_to_retention(eligible, since, None)
-        if since is not None:
-            events = events.filter(eligible.build_key_filter(time_range))
+        time_range = TimeRange.clamp_to_retention(eligible, since, None, by_emission=False)
         events = filter_missed(events, endpoint, time_range, states=CATCH_UP_STATES)
         return jobs.count_rows(eligible.exclude_filtered(events), "since")
 
@@ -143,6 +141,8 @@ def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total:
     """
     require(actor, WEBHOOKS_REPLAY)
     selection = _prepare_selection(actor, endpoint, since=since, until=None, error_field="since", total=total)
+    # A client limits the age of its events, which is counted from `occurred_at`.
+    selection = replace(selection, time_range=replace(selection.time_range, by_emission=False))
     return _start_recovery(
         actor, selection, disabled_at=(endpoint.state.disabled_at or endpoint.created_at).isoformat()
     )
@@ -248,7 +248,7 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
         params={
             "since": time_range.since.isoformat(),
             "until": time_range.until and time_range.until.isoformat(),
-            "by_emission": True,
+            "by_emission": time_range.by_emission,
             "last": max_event_pk or 0,
             "partner_id": get_partner_id(actor),
             **uncounted,

@@ -47,6 +47,7 @@ PUBLIC = {
     "webhooks_app.portal_links": None,
     "webhooks_app.repairs": None,
     "webhooks_app.signals": None,
+    "webhooks_app.erasure": None,
     "webhooks_app.tenants": None,
     "webhooks_app.testing": None,
     "webhooks_app.testing.fixtures": "webhook_events",

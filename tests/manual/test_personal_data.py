@@ -135,7 +135,7 @@ def guide(run_example, settings):
 
 def test_buyer_is_forgotten(guide, run_example, deliver):
     mark_paid = run_example("howto/integrate.md", "def mark_paid").mark_paid
-    forget_buyer = run_example(PAGE, "def forget_buyer").forget_buyer
+    forget_buyer = run_example("howto/personal-data.md", "def forget_buyer").forget_buyer
     account = guide.Account.objects.create(name="Acme")
     EndpointFactory(tenant_id=str(account.pk), events=["order.*"])
     first, second, other = (account.order_set.create(total=total) for total in ("11.11", "22.22", "33.33"))

@@ -16,7 +16,7 @@ from webhooks_app.runtime.ids import new_id
 SPAN = timedelta(days=4)
 TENANTS = ("a", "b", "c")
 OUTBOXES = ("default", "second")
-# The weight of each kind of event. A `pruned` event has left its entry behind.
+# The weight of each kind of event. A restore has left only the entry of a `lost` event, in the other database.
 KINDS = {
     "ordinary": 80,
     "backdated": 3,
@@ -27,7 +27,7 @@ KINDS = {
     "late_delayed": 1,
     "pending": 1,
     "quarantined": 1,
-    "pruned": 2,
+    "lost": 2,
 }
 _SHARED_COLUMNS = ("type", "tenant_id", "identity_id", "subject", "environment", "occurred_at", "recorded_at")
 
@@ -95,6 +95,8 @@ class History:
         (kind,) = self.random.choices(list(KINDS), list(KINDS.values()))
         offset = {"backdated": -self._pick_lag(self.start), "ahead": timedelta(minutes=55)}.get(kind)
         alias = self.random.choice(OUTBOXES)
+        if kind == "lost":
+            alias = "second"
         entry = OutboxEntry(
             pk=self._next_key(),
             event_id=new_id("evt"),
@@ -108,11 +110,11 @@ class History:
             recorded_at=now,
             deliver_at=now + self._pick_lag(now) if kind.endswith("delayed") else None,
             set_aside_at=now if kind == "quarantined" else None,
-            dispatched_at=now if kind == "pruned" else None,
+            dispatched_at=now if kind == "lost" else None,
         )
         self.entries[alias].append(entry)
         self._add_audit_entry(entry.tenant_id, now)
-        if kind not in ("pending", "quarantined", "pruned"):
+        if kind not in ("pending", "quarantined", "lost"):
             is_late = kind in ("late_commit", "released", "late_delayed")
             at = now + self._pick_lag(now) if is_late else now
             self.steps.append((at, lambda time: self._fan_out(alias, entry, time)))

@@ -16,7 +16,7 @@ from webhooks_app.runtime.ids import new_id
 SPAN = timedelta(days=4)
 TENANTS = ("a", "b", "c")
 OUTBOXES = ("default", "second")
-# The weight of each kind of event. A restore has left only the entry of a `lost` event, in the other database.
+# The weight of each kind of event. A restore has left only the outbox entry of a `lost` event.
 KINDS = {
     "ordinary": 80,
     "backdated": 3,

@@ -270,7 +270,7 @@ def test_recover_everyone(customers, wait):
     for queued_count in (len(owed), 0):
         result = run_documented("webhooks_recover", yes=True, replace=since)
         assert f"Deliveries queued: {queued_count}\n" in result.out
-        assert result.err.endswith(f": {queued_count} of {queued_count} queued.\n")
+        assert result.err.endswith(f" {queued_count} queued.\n")
         wait(seconds=1)
         assert customers.read() == sorted(owed)
     endpoints.resume(hooks["paused"])

@@ -67,7 +67,8 @@ def assert_nothing_is_half_erased(job):
         )
         delivery = event.deliveries.get()
         has_response = Attempt.objects.filter(delivery=delivery, reply_body=CANARY).exists()
-        assert has_payload == has_response == (event.erased_at is None) == (delivery.state == "pending")
+        assert has_payload == has_response == (delivery.state == "pending")
+        assert has_payload or event.erased_at
 
 
 @pytest.mark.parametrize("criteria", SELECTIONS)

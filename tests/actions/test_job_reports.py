@@ -126,7 +126,7 @@ KINDS = {
     "hasten": ("retries made due", lambda done: done),
     "broadcast": ("tenants got an event", lambda done: done),
     "withdraw": ("withdrawn", lambda done: COUNT - done),
-    "erase": ("erased", lambda done: COUNT - done),
+    "erase": ("erased", lambda done: 0 if done else COUNT),
     "removal": ("erased", lambda done: 0),
 }
 

@@ -15,6 +15,7 @@ from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import disable, pause
+from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.jobs.recover import count_recoverable
 from webhooks_app.actions.retention import erase as erasures
 from webhooks_app.actions.retention import erase_steps
@@ -92,7 +93,7 @@ def test_removing_a_tenant_is_no_failure_at_any_endpoint(receiver, wait):
     ids=["plain", "fifo", "debounce"],
 )
 def test_delivery_that_becomes_due_during_the_erasure(receiver, wait, monkeypatch, outbox, options):
-    """The job starts with the newest events. Those that it has not reached are whole, and can be sent."""
+    """The job stops all waiting events before it erases them."""
     monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
     endpoint = EndpointFactory(tenant_id=None, **options)
     refs = [emit_for("a", using=outbox, subject=name)[0] for name in "123"]
@@ -101,10 +102,10 @@ def test_delivery_that_becomes_due_during_the_erasure(receiver, wait, monkeypatc
     one_batch(erasures.erase(OPERATOR, tenant_id="a"))
     for _ in range(4):
         wait(seconds=11)
-    assert [outcomes(ref.id) for ref in refs] == [[("delivered", "")]] * 2 + [[ERASED]]
+    assert [outcomes(ref.id) for ref in refs] == [[ERASED]] * 3
     run_jobs()
     assert_no_failure_is_reported(wait)
-    assert set(receiver.ids()) == {refs[0].id, refs[1].id, other.id}
+    assert receiver.ids() == [other.id]
     assert_nothing_is_missed(endpoint)
     check_invariants()
 
@@ -116,10 +117,9 @@ def test_pull_during_the_erasure(wait, network, monkeypatch):
     refs = emit_for("a", 2)
     inline.fan_out()
     one_batch(erasures.erase(OPERATOR, tenant_id="a"))
-    (message,) = endpoints.pull(endpoint)
-    endpoints.ack(endpoint, [message.id])
+    assert endpoints.pull(endpoint) == []
     run_jobs()
-    assert [outcomes(ref.id) for ref in refs] == [[("delivered", "")], [ERASED]]
+    assert [outcomes(ref.id) for ref in refs] == [[ERASED]] * 2
     assert scrape()["webhook_dead_total"] == 0
 
 
@@ -174,3 +174,27 @@ def test_metric_counts_each_withdrawal_once(wait):
     erase_tenant()
     assert scrape()[CANCELLED_METRIC] == 5
     assert_nothing_is_missed(endpoint)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "criteria", [{"tenant_id": "a"}, {"subject": "ann"}, {"channel": "eu"}], ids=lambda value: min(value)
+)
+def test_backlog_is_stopped_first_and_ends_after_a_cancellation(receiver, wait, monkeypatch, criteria):
+    monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
+    monkeypatch.setattr(erase_steps, "STOP_BATCH_SIZE", 2)
+    EndpointFactory(tenant_id=None)
+    sent = emit_for("a", 2, subject="ann", channels=["eu"])
+    wait(seconds=1)
+    backlog = emit_for("a", 5, subject="ann", channels=["eu"])
+    (other,) = emit_for("b")
+    inline.fan_out()
+    job = erasures.erase(OPERATOR, **criteria)
+    while not job.done:
+        one_batch(job)
+    assert cancel_job(OPERATOR, job).done == 1
+    assert_no_failure_is_reported(wait)
+    assert set(receiver.ids()) == {ref.id for ref in (*sent, other)}
+    assert [outcomes(ref.id) for ref in backlog] == [[ERASED]] * 5
+    assert Event.objects.get(public_id=sent[1].id).erased_at is None
+    check_invariants()

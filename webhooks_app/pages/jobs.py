@@ -61,7 +61,7 @@ _WORDINGS: Final[dict[str, _Wording]] = {
         "{count} erased",
         "{count} of {total} erased",
         "Skipped: {count}. These were erased or pruned meanwhile, or their outbox was unreachable.",
-        "The events that were not erased keep their payloads, and are still being sent. Run the erasure or "
+        "The events that were not erased keep their payloads, and may still be sent. Run the erasure or "
         "the removal again to complete it.",
     ),
 }

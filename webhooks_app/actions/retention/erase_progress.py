@@ -35,6 +35,7 @@ class ErasureProgress:
         sweeps: The scans for entries whose event has been lost.
         unreachable: Maps the alias of each unreachable outbox to the name of the exception.
         last_event_pk: The primary key of the last event to scan. None until `outboxes` are finished.
+        stop_position: The cursor and the `event_key` of the scan that stops events. None if it has ended.
         event_key: The `occurred_at` and primary key that the scan of a tenant's events has reached.
         next_keys: The primary keys of the next events, if an index has found them.
         in_flight_ids: The IDs of deliveries that were in flight.
@@ -48,6 +49,7 @@ class ErasureProgress:
     sweeps: OutboxCursors
     unreachable: dict[str, str]
     last_event_pk: int | None
+    stop_position: tuple[int, Key | None] | None
     event_key: Key | None
     next_keys: list[int]
     in_flight_ids: list[int]
@@ -69,6 +71,7 @@ class ErasureProgress:
             sweeps=_load_cursors(params.get("sweeps"), _list_outboxes_to_sweep(criteria)),
             unreachable=dict(params.get("unreachable", {})),
             last_event_pk=params.get("last"),
+            stop_position=params.get("stop", (0, None)),
             event_key=params.get("event_key"),
             next_keys=list(params.get("next_keys", [])),
             in_flight_ids=list(params.get("busy", [])),
@@ -85,7 +88,8 @@ class ErasureProgress:
             "sweeps": self.sweeps,
             "unreachable": self.unreachable,
             "last": self.last_event_pk,
-            "event_key": self.event_key and [str(self.event_key[0]), self.event_key[1]],
+            "stop": self.stop_position and [self.stop_position[0], _format_key(self.stop_position[1])],
+            "event_key": _format_key(self.event_key),
             "next_keys": self.next_keys,
             "busy": self.in_flight_ids,
             "counters": self.counter_outboxes,
@@ -101,6 +105,10 @@ def read_criteria(job: Job) -> Criteria:
 def format_cutoff(criteria: Criteria, before: datetime) -> str:
     """Return the value of the parameter `before`."""
     return ("" if criteria.keys() <= MAX_LENGTHS.keys() else _CRITERIA_PREFIX) + before.isoformat()
+
+
+def _format_key(key: Key | None) -> list[Any] | None:
+    return None if key is None else [str(key[0]), key[1]]
 
 
 def _load_cursors(stored: Mapping[str, Any] | None, aliases: Iterable[str]) -> OutboxCursors:

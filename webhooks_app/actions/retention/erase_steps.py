@@ -5,15 +5,16 @@ batch commits and counts it in `find_batch()`. A cancellation then takes effect 
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
 from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 
+from ...core.states import PENDING
 from ...db.key_ranges import find_next_key, scan_key_ranges
-from ...db.keyset import build_range_filter, limit_scan
+from ...db.keyset import InArray, build_range_filter, limit_scan
 from ...db.transactions import Tx
 from ...models import Delivery, Event, Job
 from ..access import audit
@@ -40,6 +41,7 @@ from .erase_rejected import erase_remaining_records, erase_whole_records
 EVENT_BATCH_SIZE = 100
 # Limit the deliveries per batch too, because one event can have very many.
 DELIVERY_BATCH_SIZE = 5_000
+STOP_BATCH_SIZE = 2_000
 INBOUND_BATCH_SIZE = 1_000
 REJECTED_BATCH_SIZE = 1_000
 # An index yields all of its matches at once, so the job keeps this many of their keys for its next batches.
@@ -56,6 +58,13 @@ class _EventRow(NamedTuple):
     outbox_id: int | None
 
 
+class _Limits(NamedTuple):
+    """The maximum numbers of events and of their deliveries in a batch."""
+
+    events: int
+    deliveries: int | None = None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _EraseBatch(JobBatch):
     """The job's progress after a batch. `skipped` counts the events whose outbox is unreachable."""
@@ -64,7 +73,7 @@ class _EraseBatch(JobBatch):
 
 
 class EraseSteps:
-    """Erases the entries that await fan-out, then the events, and then waits for in-flight requests.
+    """Erases the entries that await fan-out, stops and erases the events, and waits for in-flight requests.
 
     Each step is safe to repeat after a crash.
     """
@@ -79,10 +88,14 @@ class EraseSteps:
             return _EraseBatch((), job.cursor, is_last=False, progress=progress)
         if progress.last_event_pk is None:
             progress.last_event_pk = wait_for_fan_outs(alias)
+        _stop_waiting_events(alias, job, progress, progress.last_event_pk)
+        if progress.stop_position is not None:
+            return _EraseBatch((), job.cursor, is_last=False, progress=progress)
         erase_counters(progress)  # A fan-out creates the counters of subjects, so this comes after the wait.
         if progress.counter_outboxes:
             return _EraseBatch((), job.cursor, is_last=False, progress=progress)
-        events, cursor = _find_next_events(alias, progress, job.cursor, progress.last_event_pk)
+        limits = _Limits(EVENT_BATCH_SIZE, DELIVERY_BATCH_SIZE)
+        events, cursor = _find_next_events(alias, progress, job.cursor, progress.last_event_pk, limits=limits)
         if events:
             _erase_whole_events(alias, job, progress, events)
             _erase_copies(alias, job, progress, events)
@@ -142,6 +155,28 @@ def _erase_received_data(alias: str, job: Job, progress: ErasureProgress) -> boo
     return erase_whole_records(alias, progress, REJECTED_BATCH_SIZE) > 0
 
 
+def _stop_waiting_events(alias: str, job: Job, progress: ErasureProgress, last: int) -> None:
+    """Mark the next events that have a pending delivery as erased, so that they are no longer sent.
+
+    This is much faster than erasing them, during which workers would send a large part of a backlog.
+    """
+    if progress.stop_position is None:
+        return
+    after, event_key = progress.stop_position
+    scan = replace(progress, event_key=event_key, next_keys=[])
+    events, cursor = _find_next_events(alias, scan, after, last, limits=_Limits(STOP_BATCH_SIZE))
+    deliveries = Delivery.objects.using(alias).filter(InArray(F("event_id"), [row.pk for row in events]))
+    keys = set(deliveries.filter(state=PENDING).values_list("event_id", flat=True))
+
+    def mark(tx: Tx, now: datetime) -> int:
+        Event.objects.using(tx.alias).filter(InArray(F("pk"), keys), erased_at=None).update(erased_at=now)
+        return 0
+
+    if keys:
+        erase_and_count(job, mark)
+    progress.stop_position = (cursor, scan.event_key) if cursor < last else None
+
+
 def _erase_whole_events(alias: str, job: Job, progress: ErasureProgress, events: Sequence[_EventRow]) -> None:
     """Erase the events with their outbox entries and responses.
 
@@ -180,7 +215,7 @@ def _erase_copies(alias: str, job: Job, progress: ErasureProgress, originals: Se
     rows = Event.objects.using(alias).filter(replay_of__in=[event.pk for event in originals])
     copies: Sequence[_EventRow] = _read_events(rows)
     while copies:
-        batch = _limit_batch(alias, copies[:EVENT_BATCH_SIZE])
+        batch = _limit_batch(alias, copies[:EVENT_BATCH_SIZE], DELIVERY_BATCH_SIZE)
         _erase_whole_events(alias, job, progress, batch)
         copies = copies[len(batch) :]
 
@@ -196,36 +231,36 @@ def _record_removal(tx: Tx, job: Job, counts: Mapping[str, int], now: datetime) 
 
 
 def _find_next_events(
-    alias: str, progress: ErasureProgress, after: int, last: int
+    alias: str, progress: ErasureProgress, after: int, last: int, *, limits: _Limits
 ) -> tuple[Sequence[_EventRow], int]:
     """Return the next events, and the job's cursor after them."""
     if after >= last:
         return (), after
     if is_indexed(progress.criteria):
-        return _find_indexed_events(alias, progress, after, last)
+        return _find_indexed_events(alias, progress, after, last, limits=limits)
     if "tenant_id" in progress.criteria:
-        return _find_tenant_events(alias, progress, after, last)
-    return _find_events(alias, progress, after, last)
+        return _find_tenant_events(alias, progress, after, last, limits=limits)
+    return _find_events(alias, progress, after, last, limits=limits)
 
 
 def _find_indexed_events(
-    alias: str, progress: ErasureProgress, after: int, last: int
+    alias: str, progress: ErasureProgress, after: int, last: int, *, limits: _Limits
 ) -> tuple[Sequence[_EventRow], int]:
     """Return the next of the events that an index finds, and the job's cursor after them."""
     keys = [key for key in progress.next_keys if key > after]
     may_have_more = bool(keys)
     if not keys:
         keys = [key for key in list_event_keys(alias, progress.criteria) if after < key <= last]
-    batch_keys = keys[:EVENT_BATCH_SIZE]
+    batch_keys = keys[: limits.events]
     found = _read_events(_select_events(alias, progress).filter(pk__in=batch_keys).order_by("pk"))
-    events = _limit_batch(alias, found)
+    events = _limit_batch(alias, found, limits.deliveries)
     cursor = events[-1].pk if len(events) < len(found) else max(batch_keys, default=last)
     progress.next_keys = [key for key in keys if key > cursor][:MAX_KEPT_KEYS]
     return events, cursor if may_have_more or progress.next_keys else last
 
 
 def _find_events(
-    alias: str, progress: ErasureProgress, after: int, last: int
+    alias: str, progress: ErasureProgress, after: int, last: int, *, limits: _Limits
 ) -> tuple[Sequence[_EventRow], int]:
     """Return the next events by primary key, and the job's cursor after them."""
     rows = _select_events(alias, progress)
@@ -235,14 +270,14 @@ def _find_events(
 
     find_next = partial(find_next_key, Event.objects.using(alias))
     found = scan_key_ranges(
-        read, lambda event: event.pk, after=after, last=last, limit=EVENT_BATCH_SIZE, find_next=find_next
+        read, lambda event: event.pk, after=after, last=last, limit=limits.events, find_next=find_next
     )
-    events = _limit_batch(alias, found.rows)
+    events = _limit_batch(alias, found.rows, limits.deliveries)
     return events, events[-1].pk if len(events) < len(found.rows) else found.cursor
 
 
 def _find_tenant_events(
-    alias: str, progress: ErasureProgress, after: int, last: int
+    alias: str, progress: ErasureProgress, after: int, last: int, *, limits: _Limits
 ) -> tuple[Sequence[_EventRow], int]:
     """Return the next events in the index of a tenant, newest first, and the job's cursor after them.
 
@@ -251,12 +286,12 @@ def _find_tenant_events(
     """
     keys = ("occurred_at", "pk")
     of_tenant = Event.objects.using(alias).filter(tenant_id=progress.criteria["tenant_id"])
-    _, lowest = limit_scan(of_tenant, *keys)(progress.event_key, EVENT_BATCH_SIZE)
+    _, lowest = limit_scan(of_tenant, *keys)(progress.event_key, limits.events)
     rows = _select_events(alias, progress).filter(
         build_range_filter(keys, progress.event_key, lowest), pk__gt=after, pk__lte=last
     )
-    found = _read_events(rows.order_by("-occurred_at", "-pk")[: EVENT_BATCH_SIZE + 1])
-    events = _limit_batch(alias, found[:EVENT_BATCH_SIZE])
+    found = _read_events(rows.order_by("-occurred_at", "-pk")[: limits.events + 1])
+    events = _limit_batch(alias, found[: limits.events], limits.deliveries)
     progress.event_key = (events[-1].occurred_at, events[-1].pk) if len(events) < len(found) else lowest
     return events, last if progress.event_key is None else after
 
@@ -280,14 +315,16 @@ def _select_events(alias: str, progress: ErasureProgress) -> QuerySet[Event]:
     )
 
 
-def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]:
+def _limit_batch(alias: str, events: Sequence[_EventRow], max_deliveries: int | None) -> Sequence[_EventRow]:
     """Truncate the batch so that its deliveries can be erased in one short transaction."""
+    if max_deliveries is None:
+        return events
     rows = Delivery.objects.using(alias).filter(event_id__in=[event.pk for event in events])
     counts = dict(rows.values_list("event_id").annotate(Count("pk")).order_by())
     delivery_count = 0
     for index, event in enumerate(events):
         delivery_count += counts.get(event.pk, 0)
-        if delivery_count > DELIVERY_BATCH_SIZE and index > 0:  # Always keep the first event.
+        if delivery_count > max_deliveries and index > 0:  # Always keep the first event.
             return events[:index]
     return events
 

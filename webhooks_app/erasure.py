@@ -17,6 +17,7 @@ from .actions.retention.erase import check_request, describe_job, set_cutoff
 from .actions.retention.erase_progress import AT_COMMIT
 from .conf import current
 from .connect.collectors import get_deleted_pk
+from .db.schemas import get_active_schema
 from .events import EventRef, Owner, get_outbox_alias, write_waiting_events
 from .exceptions import InvalidRequest
 from .pipeline import publisher
@@ -63,7 +64,8 @@ def erase_events(
         The ID of the job, or None if a list is empty, so that there is nothing to erase.
 
     Raises:
-        InvalidRequest: No argument selects events, or one is invalid.
+        InvalidRequest: No argument selects events, one is invalid, or `tenant` is missing while
+            django-tenants has activated a tenant's schema.
         PermissionDenied: The actor lacks `events:erase`, or the tenant is outside its scope.
     """
     references = {"tenant_id": tenant, "identity_id": identity, "subject": subject, "channel": channel}
@@ -77,6 +79,8 @@ def erase_events(
         arguments["owners"] = sorted({pair for item in owners for pair in _resolve_owner(item)})
     if event_id is not ...:
         arguments["event_ids"] = [_resolve_event_id(item) for item in _to_list("event_id", event_id)]
+    if tenant is ... and any(map(get_active_schema, connections)):
+        raise InvalidRequest([("tenant", "is required in a tenant's schema, because others reuse its IDs")])
     if [] in arguments.values():
         return None
     try:

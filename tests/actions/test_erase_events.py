@@ -227,3 +227,16 @@ def test_worker_that_knows_no_owners_cannot_read_the_job():
     erase_events(owner=("order", 7), tenant="acme")
     with pytest.raises(ValueError, match="Invalid isoformat"):
         datetime.fromisoformat(Job.objects.get().params["before"].removeprefix("channel:"))
+
+
+@pytest.mark.parametrize("selection", [{"owner": ("order", 7)}, {"identity": 7}])
+def test_schema_of_django_tenants_needs_a_tenant(monkeypatch, selection):
+    """Every schema has its own order 7."""
+    emit_about("ann"), emit_about("ann", tenant="birch")
+    with monkeypatch.context() as patch:
+        patch.setattr(connections["default"], "schema_name", "acme", raising=False)
+        with pytest.raises(InvalidRequest, match="is required in a tenant's schema"):
+            erase_events(**selection)
+        erase_events(**selection, tenant="acme")
+    finish_jobs()
+    assert OutboxEntry.objects.get().tenant_id == "birch"

@@ -9,10 +9,16 @@ from django.db import connections, router
 from django.db.models import Model
 
 
+def get_active_schema(using: str) -> str | None:
+    """Return the active tenant's schema, or None if there is none."""
+    schema: str | None = getattr(connections[using], "schema_name", None)
+    return None if schema == getattr(settings, "PUBLIC_SCHEMA_NAME", "public") else schema
+
+
 def get_schema(model: type[Model], using: str) -> str | None:
     """Return the active tenant's schema, or None if there is none or all tenants share the model's table."""
-    schema: str | None = getattr(connections[using], "schema_name", None)
-    if schema is None or schema == getattr(settings, "PUBLIC_SCHEMA_NAME", "public"):
+    schema = get_active_schema(using)
+    if schema is None:
         return None
     with suppress(KeyError):  # With several types of tenant, `schema_context()` leaves the type unknown.
         if not router.allow_migrate_model(using, model):

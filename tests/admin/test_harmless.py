@@ -128,7 +128,7 @@ def test_older_tenant_form_keeps_a_suspension(boss, stored):
     assert boss.post(page_url("tenant", "acme"), {**form, "rate_per_second": "2"}).status_code == 302
     tenant = Tenant.objects.get()
     assert (tenant.rate_per_second, tenant.partner_id, bool(tenant.suspended_at)) == (2, None, True)
-    assert "Changed rate_per_second" in text_of(boss.get(f"{list_url('tenant')}acme/history/"))
+    assert "Changed Requests per second" in text_of(boss.get(f"{list_url('tenant')}acme/history/"))
 
 
 @pytest.mark.parametrize("name", ADMINS)

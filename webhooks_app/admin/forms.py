@@ -50,24 +50,54 @@ class AdminMergingForm[M](MergingForm[M]):
 
 
 class _ModelSection(Section[Model]):
-    """The editable fields of a ModelAdmin."""
+    """The fields of a ModelForm that have one input each."""
 
     def get_fields(self) -> Fields:
         """Return the fields."""
-        fields = deepcopy(cast("_ModelSectionForm", self.form).model_fields)
-        for field in fields.values():
-            field.widget.attrs.pop("class", None)  # The form gives all of its inputs the same style.
-        return fields
+        fields = self._model_form.fields.items()
+        return {
+            name: deepcopy(field) for name, field in fields if not isinstance(field.widget, forms.MultiWidget)
+        }
+
+    def get_initial(self) -> Values:
+        """Return the ModelForm's initial values."""
+        form = self._model_form
+        return {name: form.get_initial_for_field(form.fields[name], name) for name in self.fields}
+
+    @property
+    def _model_form(self) -> forms.BaseForm:
+        return cast("_ModelSectionForm", self.form).model_form
 
 
 class _ModelSectionForm(SectionedForm[Model]):
     basic_section_classes = (_ModelSection,)
 
-    def __init__(self, data: QueryDict | None, *, model_fields: Fields, **kwargs: Any) -> None:
-        self.model_fields = model_fields
+    def __init__(self, data: QueryDict | None, *, model_form: forms.BaseForm, **kwargs: Any) -> None:
+        self.model_form = model_form
         super().__init__(data, **kwargs)
-        self.auto_id = "id_%s"  # The admin's lookup of a related row needs these IDs.
 
 
-class MergingModelForm(AdminMergingForm[Model], _ModelSectionForm):
-    """Finds which of the `model_fields` the user has changed. The caller validates and saves the row."""
+class _MergingModelForm(MergingForm[Model], _ModelSectionForm):
+    """Merges the input of a ModelForm with the saved values."""
+
+
+class MergingMixin(forms.ModelForm):  # type: ignore[type-arg]
+    """Makes a ModelForm keep what others have changed since its page was loaded, and report conflicts.
+
+    The template must render `merging.initial_fingerprints`.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        data: Any = self.data if self.is_bound else None
+        self.merging = _MergingModelForm(data, model_form=self, instance=self.instance)
+        if self.is_bound:
+            self.data = self.merging.data
+
+    def full_clean(self) -> None:
+        """Validate the merged input, and report the conflicts."""
+        super().full_clean()
+        if self.is_bound:
+            self.merging.full_clean()  # This renews the fingerprints.
+            for name, message in self.merging.list_conflicts():
+                self.add_error(name, message)

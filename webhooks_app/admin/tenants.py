@@ -1,19 +1,20 @@
 """Admin for the built-in Tenant and Partner models."""
 
 from collections.abc import Collection
+from contextlib import nullcontext
 from datetime import datetime
-from typing import Any, cast
+from typing import Any
 from urllib.parse import urlencode
 
 from django import forms
 from django.contrib import admin, messages
-from django.contrib.admin.utils import flatten_fieldsets, unquote
+from django.contrib.admin.utils import unquote
 from django.contrib.admin.widgets import ForeignKeyRawIdWidget
-from django.core.exceptions import PermissionDenied, ValidationError
+from django.core.exceptions import PermissionDenied
 from django.db import transaction
-from django.db.models import Model, Q, QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse
-from django.shortcuts import get_object_or_404, redirect
+from django.shortcuts import redirect
 from django.template.defaultfilters import filesizeformat
 from django.urls import URLPattern, path
 from django.utils.html import format_html
@@ -26,19 +27,13 @@ from ..core.text.readable import make_readable
 from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
 from ..pages.forms import TrimMixin
-from ..pages.submissions import AlreadySubmitted
+from ..pages.submissions import AlreadySubmitted, create_token
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .columns import time_column
 from .customer_names import find_customers, warn_about_unknown_tenant
-from .forms import MergingModelForm
-from .pages import (
-    ADMIN_CALLER,
-    ALREADY_SUBMITTED,
-    handle_action_page,
-    reject_duplicate,
-    render_sectioned_form,
-)
+from .forms import MergingMixin
+from .pages import ADMIN_CALLER, ALREADY_SUBMITTED, handle_action_page, reject_duplicate
 from .suspensions import find_suspension_link, handle_suspension_page
 from .tenant_removal import REMOVAL_PERMISSIONS, REMOVE
 
@@ -47,7 +42,7 @@ MAX_LISTED_DEPENDENTS = 20
 
 
 class OwnerForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """A form for a new tenant or partner, whose primary key the user enters."""
+    """A form for a tenant or partner, whose primary key the user enters."""
 
     def clean_id(self) -> str:
         """Reject an ID that already exists in the delivery database.
@@ -65,6 +60,7 @@ class OwnerAdmin(WebhooksAdmin):
     """Base admin for tenants and partners. Every change is recorded in the audit log."""
 
     form = OwnerForm
+    change_form_template = "admin/webhooks_app/owner_change_form.html"
 
     suspended = time_column("suspended_at", "suspended since")
 
@@ -94,65 +90,64 @@ class OwnerAdmin(WebhooksAdmin):
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
         """Make the ID read-only on existing rows, because changing it would create a new row."""
-        return ("id",) if obj else ()
+        return ("id", "suspended") if obj else ()
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Show whether an existing row is suspended."""
+        fields = super().get_fields(request, obj)
+        is_shown = "suspended" in self.get_readonly_fields(request, obj) and "suspended" not in fields
+        return [*fields, "suspended"] if is_shown else fields
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        """Return a form that does not undo the changes that others have made to an existing row."""
+        form_class = super().get_form(request, obj, change, **kwargs)
+        return type(form_class.__name__, (MergingMixin, form_class), {}) if obj else form_class
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        """Add the form's token, and the link to Suspend or Resume."""
+        form = context["adminform"].form
+        if isinstance(form, MergingMixin):
+            if form.merging.has_conflicts:  # The other change may be this very submission.
+                reject_duplicate(request)
+            suspension = find_suspension_link(self, request, form.instance)
+            context.update(once=create_token(), suspension=suspension)
+        return super().render_change_form(request, context, *args, **kwargs)
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> HttpResponse:
-        """Show the row, or save the fields that the user has changed."""
-        owner = self.get_object(request, unquote(object_id))
-        if owner is None:  # Django reports that.
+        """Show or save the row. It is locked while a submission is compared with it."""
+        owner = self.get_object(request, unquote(object_id)) if request.method == "POST" else None
+        if owner is None:
             return super().change_view(request, object_id, form_url, extra_context)
-        may_change = self.has_change_permission(request, owner)
-        if not may_change and (request.method == "POST" or not self.has_view_permission(request, owner)):
-            raise PermissionDenied
-        fields = self.get_form(request, owner).base_fields
-        form = MergingModelForm(
-            request.POST if request.method == "POST" else None, instance=owner, model_fields=fields
-        )
         try:
-            if form.has_conflicts:  # The other change may be this very submission.
-                reject_duplicate(request)
-            if form.is_valid():
-                if form.changes:
-                    with form.saving(request, ADMIN_CALLER):
-                        self._save_changes(request, form, owner)
-                messages.success(request, f"The {self.opts.verbose_name} was saved.")
-                return self.response_post_save_change(request, owner)
-        except ValidationError as error:
-            form.add_error(None, error)
+            with transaction.atomic(using=self.alias(request)):
+                rows = self.model._default_manager.using(self.alias(request))
+                rows.select_for_update(no_key=True).filter(pk=owner.pk).first()
+                return super().change_view(request, object_id, form_url, extra_context)
         except AlreadySubmitted:
             messages.warning(request, ALREADY_SUBMITTED)
             return self.response_post_save_change(request, owner)
-        names = flatten_fieldsets(self.get_fieldsets(request, owner))
-        details = [(None, {"fields": [*(name for name in names if name not in fields), "suspended"]})]
-        response: Any = render_sectioned_form(
-            self, request, form, details, editable=may_change and bool(fields)
-        )
-        response.template_name = "admin/webhooks_app/owner_change_form.html"
-        response.context_data.update(
-            extra_context or {}, suspension=find_suspension_link(self, request, owner)
-        )
-        return cast(HttpResponse, response)
-
-    def _save_changes(self, request: HttpRequest, form: MergingModelForm, owner: Model) -> None:
-        """Apply the changes to the row as it is now. Raise ValidationError if the result is invalid."""
-        with transaction.atomic(using=self.alias(request)):
-            rows = self.model._default_manager.using(self.alias(request))
-            current = get_object_or_404(rows.select_for_update(no_key=True), pk=owner.pk)
-            for name, value in form.changes.items():
-                setattr(current, name, value)
-            unchanged = [field.name for field in self.opts.fields if field.name not in form.changes]
-            current.full_clean(exclude=unchanged)
-            self.save_model(request, current, form, change=True)
-        self.log_change(request, current, [{"changed": {"fields": sorted(form.changes)}}])
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
         """Save the changed fields to the delivery database. Adding a row never overwrites an existing one."""
-        with transaction.atomic(using=self.alias(request)):
-            changed = list(form.changes) if change else None
-            obj.save(using=self.alias(request), force_insert=not change, update_fields=changed)
-            self._record_change(request, [obj], "changed" if change else "added")
+        alias = self.alias(request)
+        with transaction.atomic(using=alias):
+            if not change:
+                obj.save(using=alias, force_insert=True)
+                self._record_change(request, [obj], "added")
+                return
+            stored = self.model._default_manager.using(alias).values().get(pk=obj.pk)
+            changed = [name for name, value in stored.items() if getattr(obj, name) != value]
+            if not changed:
+                return
+            # The form of `list_editable` does not merge.
+            is_merged = isinstance(form, MergingMixin)
+            with form.merging.saving(request, ADMIN_CALLER) if is_merged else nullcontext():
+                obj.save(using=alias, update_fields=changed)
+                self._record_change(request, [obj], "changed")
 
     def get_deleted_objects(
         self, objs: Any, request: HttpRequest

@@ -195,13 +195,16 @@ class MergingForm[M](SectionedForm[M]):
         super().full_clean()
         if not (self.is_bound and self.is_merged):
             return
-        for setting in self._conflicts:
-            name = setting.names[0]
-            self.add_error(name if name in self.fields else None, setting.describe_conflict())
+        for name, message in self.list_conflicts():
+            self.add_error(name if name in self.fields else None, message)
         if self._is_stale:
             self._check_entered_secrets()
         data: Any = self.data
         data[FINGERPRINTS_FIELD] = self.initial[FINGERPRINTS_FIELD]
+
+    def list_conflicts(self) -> list[tuple[str, str]]:
+        """Return the first field's name and the message of each setting that both sides have changed."""
+        return [(setting.names[0], setting.describe_conflict()) for setting in self._conflicts]
 
     def _check_entered_secrets(self) -> None:
         """Report a secret that another change would send to a new host, or has left without a field."""

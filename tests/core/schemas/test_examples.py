@@ -37,3 +37,16 @@ SEATS = {"required": ["seats"], "properties": {"seats": {"type": "integer"}}}
 def test_branches_are_merged(schema, expected):
     assert build_example(normalize(schema)) == expected
     assert jsonschema_rs.is_valid(schema, expected)
+
+
+@pytest.mark.parametrize("shared", [[], ["plan"]])
+def test_example_omits_the_properties_that_select_another_branch(shared):
+    contact = {
+        "type": "object",
+        "properties": {name: {"type": "string"} for name in ("plan", "email", "phone")},
+        "oneOf": [{"required": [*shared, "email"]}, {"required": [*shared, "phone"]}],
+    }
+    schema = {"type": "array", "items": contact}
+    example = build_example(normalize(schema))
+    assert example == [{"plan": "example", "email": "example"}]
+    assert jsonschema_rs.is_valid(schema, example)

@@ -100,7 +100,8 @@ def _build(parts: Sequence[_Part], root: Schema) -> Any:
                 properties.setdefault(name, [])
             for name, item in schema.get("properties", {}).items():
                 properties[name].append(_Part(item, path))
-        return {name: _build(items, root) for name, items in properties.items()}
+        omitted = _find_omitted_names(schemas)
+        return {name: _build(items, root) for name, items in properties.items() if name not in omitted}
     if kind == "array":
         return _build_array(parts, root)
     return _build_scalar(_merge_keywords(schemas), kind)
@@ -116,6 +117,19 @@ def _expand(part: _Part, root: Schema) -> Iterator[_Part]:
         yield from _expand(_Part(resolve(reference, root), (*path, reference)), root)
     for branch in (*schema.get("allOf", ()), *(schema[name][0] for name in UNIONS if schema.get(name))):
         yield from _expand(_Part(branch, path), root)
+
+
+def _find_omitted_names(schemas: Sequence[Schema]) -> set[str]:
+    """Return the optional properties that branches of a `oneOf` share, and that select a later branch."""
+    names = {
+        name
+        for schema in schemas
+        for branch in schema.get("oneOf", ())[1:]
+        if isinstance(branch, Mapping)
+        for name in branch.get("required", ())
+        if name in schema.get("properties", ())
+    }
+    return names.difference(*(schema.get("required", ()) for schema in schemas))
 
 
 def _choose_type(schemas: Sequence[Schema]) -> str | None:

@@ -31,7 +31,7 @@ def test_operator_confirms_each_step(scene, operator, inspector):
     expect(page.get_by_label("Partner")).to_have_value("umbrella")
     page.get_by_label("Requests per second").fill("5")
     Tenant.objects.update(rate_per_second=9)
-    page.get_by_role("button", name="Save").click()
+    page.get_by_role("button", name="Save", exact=True).click()
     operator.reads("This setting was changed after you opened the page.")
     inspector.check("tenant-conflict")
     operator.goes_to(page_url("partner", "umbrella"))

@@ -28,8 +28,9 @@ SEATS = {"required": ["seats"], "properties": {"seats": {"type": "integer"}}}
         ({"allOf": [{"enum": ["a", "b"]}, {"enum": ["b", "c"]}]}, "b"),
         ({"allOf": [{"type": "number", "minimum": 2}, {"type": "integer", "minimum": 5}]}, 5),
         ({"allOf": [{"type": "array", "items": PLAN}, {"minItems": 2}]}, [{"plan": "example"}] * 2),
+        ({"allOf": [PLAN, {"properties": {"parent": {"allOf": [{"$ref": "#"}]}}}]}, {"plan": "example"}),
         (
-            {"allOf": [{"type": ["object", "null"]}, {"properties": {"parent": {"$ref": "#"}}}]},
+            {"type": "object", "properties": {"parent": {"anyOf": [{"$ref": "#"}, {"type": "null"}]}}},
             {"parent": None},
         ),
     ],

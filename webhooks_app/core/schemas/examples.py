@@ -84,7 +84,7 @@ def build_example(root: Schema) -> Any:
 
 
 def _build(parts: Sequence[_Part], root: Schema) -> Any:
-    """Return a value that fits all of these schemas. Recursion ends with null or an empty array."""
+    """Return a value that fits all of these schemas. Recursion ends with an omission, null or `[]`."""
     parts = [expanded for part in parts for expanded in _expand(part, root)]
     schemas = [part.schema for part in parts]
     for value in chain.from_iterable(map(_list_declared_values, schemas)):
@@ -101,6 +101,8 @@ def _build(parts: Sequence[_Part], root: Schema) -> Any:
             for name, item in schema.get("properties", {}).items():
                 properties[name].append(_Part(item, path))
         omitted = _find_omitted_names(schemas)
+        required = {name for schema in schemas for name in schema.get("required", ())}
+        omitted |= {name for name in properties.keys() - required if _is_recursive(properties[name])}
         return {name: _build(items, root) for name, items in properties.items() if name not in omitted}
     if kind == "array":
         return _build_array(parts, root)
@@ -117,6 +119,16 @@ def _expand(part: _Part, root: Schema) -> Iterator[_Part]:
         yield from _expand(_Part(resolve(reference, root), (*path, reference)), root)
     for branch in (*schema.get("allOf", ()), *(schema[name][0] for name in UNIONS if schema.get(name))):
         yield from _expand(_Part(branch, path), root)
+
+
+def _is_recursive(parts: Sequence[_Part]) -> bool:
+    """Return whether a schema refers to one that contains it, without a union that could allow null."""
+    return any(
+        schema.get("$ref") in path
+        or _is_recursive([_Part(branch, path) for branch in schema.get("allOf", ())])
+        for schema, path in parts
+        if isinstance(schema, Mapping)
+    )
 
 
 def _find_omitted_names(schemas: Sequence[Schema]) -> set[str]:

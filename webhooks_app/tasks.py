@@ -109,13 +109,23 @@ def _ignore(*_: Any, **__: Any) -> None:
     pass
 
 
-@shared_task(name=FAN_OUT, ignore_result=True, acks_late=False, Strategy=_MergingStrategy)
+def _apply_async(task: Any, *args: Any, **options: Any) -> Any:
+    """Restore the empty exchange of a `beat_schedule()` entry, which django-celery-beat stores as NULL."""
+    if (queue := options.get("queue")) and options.get("routing_key") == queue:
+        options = {**publisher.get_route(queue), **options}
+    return task.app.Task.apply_async(task, *args, **options)
+
+
+_TASK_OPTIONS = {"ignore_result": True, "acks_late": False, "apply_async": _apply_async}
+
+
+@shared_task(name=FAN_OUT, Strategy=_MergingStrategy, **_TASK_OPTIONS)
 def wake_worker() -> None:
     """Wake this process's worker, which then polls for work."""
     _wake(FAN_OUT)
 
 
-@shared_task(name=TICK, ignore_result=True, acks_late=False)
+@shared_task(name=TICK, **_TASK_OPTIONS)
 def tick() -> None:
     """Wake the worker, which then polls for work and runs the periodic sweep when it is due.
 
@@ -124,7 +134,7 @@ def tick() -> None:
     _wake(FAN_OUT)
 
 
-@shared_task(name=PRUNE, ignore_result=True, acks_late=False)
+@shared_task(name=PRUNE, **_TASK_OPTIONS)
 def prune() -> None:
     """Delete data older than the retention period. A Celery worker does this in a separate thread.
 
@@ -143,7 +153,7 @@ def prune() -> None:
         pruning.thread.get().request_run(next_run_in, only_if_due=is_conditional)
 
 
-@shared_task(name=ALERT, ignore_result=True, acks_late=False)
+@shared_task(name=ALERT, **_TASK_OPTIONS)
 def alert() -> None:
     """Send pending alerts and emails to endpoint owners. A Celery worker does this in a separate thread."""
     from .notifications.thread import send_notifications, thread
@@ -155,7 +165,7 @@ def alert() -> None:
         thread.get().request_run()
 
 
-@shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False, Strategy=_MergingStrategy)
+@shared_task(name=RUN_JOBS, Strategy=_MergingStrategy, **_TASK_OPTIONS)
 def run_jobs() -> None:
     """Wake the threads that run jobs and process inbound events."""
     _wake(RUN_JOBS)

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 from itertools import pairwise
 from typing import Any
 from unittest.mock import Mock
@@ -273,6 +274,7 @@ def test_every_url_of_a_failover_list_is_tried(other_app, monkeypatch):
 
 @pytest.mark.parametrize("exchange_type", ["direct", "topic"])
 def test_routes_of_the_project_do_not_redirect_messages(other_app, exchange_type):
+    import_module("webhooks_app.tasks")
     other_app.conf.broker_url = "memory://"
     route = {"queue": "shop", "exchange": "shop", "routing_key": "shop", "exchange_type": exchange_type}
     other_app.conf.task_routes = {"*": route}
@@ -282,7 +284,10 @@ def test_routes_of_the_project_do_not_redirect_messages(other_app, exchange_type
         celery_queue.CeleryQueue().publish(FAN_OUT)
         for entry in beat_schedule().values():
             other_app.send_task(entry["task"], **entry["options"])
-        assert channel.queue_purge("webhooks") == 5
+            # django-celery-beat omits empty options.
+            stored_options = {name: value for name, value in entry["options"].items() if value}
+            other_app.tasks[entry["task"]].apply_async(**stored_options)
+        assert channel.queue_purge("webhooks") == 9
 
 
 def test_scheduled_tasks_are_read_from_beat_schedule(other_app: celery.Celery):

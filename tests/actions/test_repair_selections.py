@@ -176,3 +176,34 @@ def test_mcp_message_ids_follow_the_event_and_the_endpoint(receiver, wait):
     original, same, *copies = receiver.ids(first)
     assert original == same
     assert len({event_id, original, *copies, *receiver.ids(second)}) == 5
+
+
+@pytest.mark.parametrize("tenant_id", ["acme", None])
+@pytest.mark.parametrize("is_enabled", [False, True])
+def test_a_backdated_event_that_was_never_queued_counts_as_missed(wait, tenant_id, is_enabled):
+    endpoint = disable(OPERATOR, make_endpoint(tenant_id=tenant_id))
+    wait(seconds=1)
+    with transaction.atomic():
+        for hours in (0, 23, 25, 240):
+            emit("order.paid", {}, tenant="acme", occurred_at=timezone.now() - hours * HOUR)
+    wait(seconds=0)
+    endpoint = endpoints.update(endpoint, enabled=is_enabled)
+
+    offer = build_recovery_offer(load_account("default", endpoint, timezone.now()))
+
+    endpoint = endpoints.update(endpoint, enabled=True)
+    assert offer.total == finished(recover(OPERATOR, endpoint, since=offer.since)).done == 4
+
+
+def test_a_backdated_event_does_not_extend_the_recovery_to_older_events(wait):
+    make_event(age=100 * HOUR)
+    endpoint = disable(OPERATOR, make_endpoint())
+    wait(seconds=1)
+    with transaction.atomic():
+        emit("order.paid", {}, tenant="acme", occurred_at=timezone.now() - 240 * HOUR)
+    wait(seconds=0)
+    endpoint = endpoints.update(endpoint, enabled=True)
+
+    offer = build_recovery_offer(load_account("default", endpoint, timezone.now()))
+
+    assert offer.total == finished(recover(OPERATOR, endpoint, since=offer.since)).done == 1

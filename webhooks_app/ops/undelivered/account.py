@@ -231,7 +231,7 @@ class Account:
     @property
     def missed_since(self) -> datetime | None:
         """The start of a recovery that includes every missed event, or None if there is none."""
-        oldest_at = _get_earliest(self._counts.oldest_failed_at, self.unqueued.oldest_at)
+        oldest_at = _get_earliest(self._counts.oldest_failed_at, self.unqueued.since)
         return self._extend_start(oldest_at) if self.has_more_missed else oldest_at
 
     @property

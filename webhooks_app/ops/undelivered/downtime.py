@@ -15,6 +15,7 @@ from ...actions.deliveries.downtime_events import (
     MAX_FAN_OUT_DURATION,
     MAX_PERIODS,
     MAX_SCANNED_EVENTS,
+    select_backdated,
     select_newest_first,
 )
 from ...actions.deliveries.eligible import EligibleEvents, has_payload
@@ -44,13 +45,15 @@ MATCHED_COLUMNS: Final = (
 class Unqueued(NamedTuple):
     """A number of events, and when the oldest occurred. With `is_capped`, there may be more.
 
-    `recoverable` leaves out the events that have expired or have no payload.
+    `recoverable` leaves out the events that have expired or have no payload. A recovery from `since`
+    includes all of them.
     """
 
     total: int = 0
     oldest_at: datetime | None = None
     is_capped: bool = False
     recoverable: int = 0
+    since: datetime | None = None
 
 
 def count_unqueued(eligible: EligibleEvents, endpoint: Endpoint, downtimes: Iterable[Downtime]) -> Unqueued:
@@ -79,17 +82,23 @@ def _count_periods(
         after = max(period.since - MAX_FAN_OUT_DURATION, counted_after, previous.until if previous else EPOCH)
         if after >= period.until:
             continue
-        candidates, unread = _build_queries(eligible, endpoint, period, after, max_age=max_age)
-        counted, has_unchecked = _select_counted(eligible, candidates)
-        is_capped = is_capped or has_unchecked
-        groups = Event.objects.using(candidates.db).filter(pk__in=counted).values(*MATCHED_COLUMNS)
-        groups = groups.annotate(
-            first=Min("pk"),
-            total=Count("pk"),
-            oldest_at=Min("occurred_at"),
-            recoverable=Count("pk", filter=has_payload() & ~Q(expires_at__lte=eligible.now)),
-        )
-        queries.append((groups, unread))
+        searches = [(select_newest_first(eligible, endpoint, period, max_age), "occurred_at")]
+        if endpoint.scope != "platform":
+            # A recovery from the date of a backdated event would also send unrelated events since then.
+            searches.append((select_backdated(eligible, period, max_age), "recorded_at"))
+        for scanned, start_column in searches:
+            candidates, unread = _build_queries(eligible, endpoint, period, after, scanned=scanned)
+            counted, has_unchecked = _select_counted(eligible, candidates)
+            is_capped = is_capped or has_unchecked
+            groups = Event.objects.using(candidates.db).filter(pk__in=counted).values(*MATCHED_COLUMNS)
+            groups = groups.annotate(
+                first=Min("pk"),
+                total=Count("pk"),
+                oldest_at=Min("occurred_at"),
+                since=Min(start_column),
+                recoverable=Count("pk", filter=has_payload() & ~Q(expires_at__lte=eligible.now)),
+            )
+            queries.append((groups, unread))
     if not queries:
         return Unqueued()
     group_queries, unread_queries = zip(*queries, strict=True)
@@ -102,7 +111,8 @@ def _count_periods(
     total = sum(group["total"] for group in matching)
     is_capped = is_capped or total >= counts.MAX_COUNTED or bool(_combine(unread_queries))
     oldest_at = min((group["oldest_at"] for group in matching), default=None)
-    return Unqueued(total, oldest_at, is_capped, sum(group["recoverable"] for group in matching))
+    since = min((group["since"] for group in matching), default=None)
+    return Unqueued(total, oldest_at, is_capped, sum(group["recoverable"] for group in matching), since)
 
 
 def _select_counted(eligible: EligibleEvents, candidates: QuerySet[Event]) -> tuple[Iterable[Any], bool]:
@@ -123,23 +133,28 @@ def _combine(queries: Sequence[QuerySet[Event, Any]]) -> list[Any]:
 
 
 def _build_queries(
-    eligible: EligibleEvents, endpoint: Endpoint, period: Downtime, after: datetime, *, max_age: timedelta
+    eligible: EligibleEvents,
+    endpoint: Endpoint,
+    period: Downtime,
+    after: datetime,
+    *,
+    scanned: QuerySet[Event],
 ) -> tuple[QuerySet[Event], QuerySet[Event, Any]]:
     """Return two queries about the events that were fanned out between `after` and the end of the period.
 
     The first has those without a delivery. The second has a row if the first skips any.
     """
-    scanned = select_newest_first(eligible, endpoint, period, max_age).values("pk")
+    keys = scanned.values("pk")
     deliveries = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"))
     rows = eligible.select_matching().filter(
         ~Exists(deliveries),
-        pk__in=scanned[:MAX_SCANNED_EVENTS],
+        pk__in=keys[:MAX_SCANNED_EVENTS],
         fanned_out_at__gt=after,
         fanned_out_at__lte=period.until,
         occurred_at__gt=eligible.retention_cutoff,
         replay_of=None,
     )
-    unread = Event.objects.using(rows.db).filter(pk__in=scanned[MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1])
+    unread = Event.objects.using(rows.db).filter(pk__in=keys[MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1])
     return rows, unread.filter(fanned_out_at__gt=after).values("pk")
 
 
@@ -156,7 +171,8 @@ def delete_settled_downtimes(alias: str) -> None:
     retention = load_retention(alias, keep_on_error=True)
     for downtime in rows.filter(pk__in=sample).select_related("endpoint__state"):
         eligible = EligibleEvents(alias, downtime.endpoint, now, retention=retention)
-        # A recovery of all endpoints needs the period for backdated events too. That search is slower.
+        # A recovery of all endpoints needs the period for events that were fanned out late too.
+        # That search is slower.
         if downtime.endpoint.deleted_at or all(
             _count_periods(eligible, downtime.endpoint, [downtime], max_age) == Unqueued()
             for max_age in (MAX_EVENT_AGE, now - eligible.retention_cutoff)

@@ -281,16 +281,18 @@ def test_concurrent_workers_run_each_job_once():
 
 def test_a_large_erasure_does_not_hold_up_other_jobs(monkeypatch, clock):
     monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
-    for tenant_id in ["large"] * 20 + ["small", "wrong"]:
-        make_event(tenant_id=tenant_id)
-    large = erase(OPERATOR, tenant_id="large")
+    for name in ["large"] * 20 + ["small", "wrong"]:
+        make_event(tenant_id=name, subject=name)
+    large = erase(OPERATOR, subject="large")  # Without a tenant, all of these jobs belong to the platform.
     others = [
-        erase(OPERATOR, tenant_id="small"),
+        erase(OPERATOR, subject="small"),
         start_withdrawal(OPERATOR, Selection(["order.paid"], timezone.now() - DAY, tenant_id="wrong")),
         bulk_retry(OPERATOR),
     ]
+    unfinished = Job.objects.filter(pk__in=[job.pk for job in others]).exclude(state="succeeded")
 
-    run_jobs(sleep=lambda _: clock.advance(seconds=1))
+    run_jobs(stopping=lambda: not unfinished.exists(), sleep=lambda _: clock.advance(seconds=1))
 
-    finished_at = dict(Job.objects.filter(state="succeeded").values_list("pk", "finished_at"))
-    assert max(finished_at[job.pk] for job in others) < finished_at[large.pk]
+    large.refresh_from_db()
+    assert not unfinished.exists()
+    assert 0 < large.done < 20

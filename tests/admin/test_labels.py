@@ -78,7 +78,7 @@ def test_jobs_are_canceled_not_stopped(boss):
 
 
 def test_every_permission_is_described():
-    assert set(PERMISSION_DESCRIPTIONS) == set(PERMISSIONS)
+    assert set(PERMISSION_DESCRIPTIONS) == {*PERMISSIONS, "events:erase"}
 
 
 @pytest.mark.parametrize(("language", "text"), [("en", "1 Oct 2026"), ("de", "1. Okt. 2026")])

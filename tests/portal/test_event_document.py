@@ -103,8 +103,9 @@ def test_large_schema_with_redaction(visitor, settings, shape):
 
 @pytest.mark.parametrize("shape", LARGE)
 def test_no_example_is_made_up_for_a_schema_that_would_explode(shape):
+    """Of a product of unions, only the first branches are needed."""
     event = event_type("a.b", schema=LARGE[shape](INTEGER))
-    assert find_valid_example(event) is None
+    assert (find_valid_example(event) is not None) == (shape == "product")
 
 
 def test_recursive_schema_gets_an_example():

@@ -87,5 +87,5 @@ def test_site_under_a_script_prefix():
 
 
 def test_every_route_is_a_page_or_is_known_not_to_be():
-    others = {"act", "addresses", "enter", "event_document", "example", "export", "resend"}
+    others = {"act", "addresses", "enter", "event_document", "example", "expire_secret", "export", "resend"}
     assert {pattern.name for pattern in urlpatterns} - others == PAGE_NAMES

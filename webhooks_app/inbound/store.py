@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from django.db import transaction
 from django.utils.functional import SimpleLazyObject
 
-from ..conf import current
+from ..conf import current, load
 from ..core.providers import PROVIDER_CLASS_ERROR
 from ..core.text.untrusted import escape_unprintable
 from ..db.dialect import get_column_types
@@ -82,7 +82,7 @@ def store_request(
 @contextmanager
 def _trace_request(provider_name: str, tenant: str | None, count: int) -> Iterator[dict[str, str | None]]:
     """Open a span if TRACING is on, and yield the columns by which the handlers join its trace."""
-    if not current().TRACING:
+    if not load()[0].TRACING:  # A mistake in this setting must not reject the request.
         yield {}
         return
     attributes = {"webhook.provider": provider_name, **({TENANT: tenant} if tenant else {})}

@@ -299,6 +299,21 @@ def test_a_slow_receiver_leaves_the_bulk_slots_to_others(
     until(lambda: delivered(slow) == 2 * THROTTLED_BULK_LIMIT)
 
 
+def test_recoveries_to_slow_receivers_leave_half_of_the_slots_to_live_traffic(
+    bulk_throttle, worker, receiver, until, blocking_receiver
+):
+    for tenant_id in "abc":
+        slow = EndpointFactory(tenant_id=tenant_id, state__window=100, state__latency_ms=600)
+        receiver.always(slow, blocking_receiver)
+        bulk_work(slow, 50)
+    bulk_throttle.record_live_traffic()
+    worker().wake()
+    until(claimed)
+    assert THROTTLED_BULK_LIMIT < claimed() <= worker().senders.max_requests // 2
+    blocking_receiver.opened.set()
+    until(lambda: delivered() == 150)
+
+
 @pytest.mark.parametrize(("live", "maximum"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
 def test_live_traffic_limits_bulk_requests_in_flight(
     live: bool,

@@ -100,6 +100,7 @@ class Worker:
         # would be slow.
         self._capacity = Capacity.for_worker(self.senders.max_requests)
         self._bulk_in_flight = 0
+        self._slow_bulk_in_flight = 0
         self._max_endpoints = MAX_LEASE_SIZE
         # A lower bound for the endpoints' poll times.
         self._since = EPOCH
@@ -241,6 +242,7 @@ class Worker:
         for endpoint, group in self._recorder.take_finished_groups():
             self._capacity.release(endpoint, count_extra_bytes(endpoint, group))
             self._bulk_in_flight -= group[0].priority == BULK and endpoint.needs_bulk_slots
+            self._slow_bulk_in_flight -= group[0].priority == BULK and not endpoint.needs_bulk_slots
 
     def _run_pass(self, due_ids: set[int]) -> None:
         """Run a pass. If only new events have woken the worker, it needs no poll."""
@@ -361,9 +363,12 @@ class Worker:
         return claim_due(lock, self.get_capacity(), due_at=due_at)
 
     def get_capacity(self) -> Capacity:
-        """Return the process's free capacity, with the current limit for bulk deliveries."""
+        """Return the process's free capacity, with the current limits for bulk deliveries."""
+        slow_bulk_limit = self.bulk_throttle.get_slow_bulk_limit(self.senders.max_requests)
         return replace(
-            self._capacity, bulk_slots=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight)
+            self._capacity,
+            bulk_slots=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight),
+            slow_bulk_slots=max(0, slow_bulk_limit - self._slow_bulk_in_flight),
         )
 
     def _claim(self, now: datetime, work: PassResult, due_ids: set[int]) -> None:
@@ -405,6 +410,7 @@ class Worker:
                 endpoint = lease.endpoints[group[0].endpoint_id]
                 self._capacity.acquire(endpoint, count_extra_bytes(endpoint, group))
                 self._bulk_in_flight += group[0].priority == BULK and endpoint.needs_bulk_slots
+                self._slow_bulk_in_flight += group[0].priority == BULK and not endpoint.needs_bulk_slots
             for steps in in_flight.iter_send_steps(self.is_stopping):
                 self.senders.submit(steps)
         # Another process may have slots for an owner that has used up its share in this one.

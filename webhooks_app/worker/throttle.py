@@ -36,6 +36,10 @@ class BulkThrottle:
         """The maximum number of bulk requests in flight."""
         return THROTTLED_BULK_LIMIT if self.has_live_traffic else MAX_LEASE_SIZE
 
+    def get_slow_bulk_limit(self, slots: int) -> int:
+        """Return how many of the process's slots the bulk requests to slower receivers may use."""
+        return max(THROTTLED_BULK_LIMIT, slots // 2) if self.has_live_traffic else slots
+
     def get_delay(self, batch_seconds: float) -> float:
         """Return the seconds to sleep after a job batch that ran for `batch_seconds`."""
         return min(MAX_DELAY_SECONDS, DELAY_FACTOR * batch_seconds) if self.has_live_traffic else 0.0

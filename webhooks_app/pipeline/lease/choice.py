@@ -149,8 +149,9 @@ def _fill_slots(
     offset: float,
 ) -> list[SendGroup]:
     """Fill the endpoint's free slots, giving each priority its share."""
-    if endpoint.needs_bulk_slots and len(by_priority[BULK]) > capacity.bulk_slots:
-        del by_priority[BULK][capacity.bulk_slots :]
+    bulk_slots = capacity.get_bulk_slots(endpoint)
+    if len(by_priority[BULK]) > bulk_slots:
+        del by_priority[BULK][bulk_slots:]
         choice.waits[endpoint.endpoint_id] = BULK_DELAY_SECONDS
     live, retries, bulk, ordered = by_priority
     if endpoint.max_batch_size > 1:
@@ -282,7 +283,8 @@ def _apply_limits(
     offset: float,
 ) -> None:
     """Add the `wanted` groups to `choice`, as far as the free capacity and the rate limits allow."""
-    remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk_slots, capacity.copy()
+    capacity = capacity.copy()
+    remaining = MAX_LEASE_SIZE
     remaining_bytes = MAX_LEASE_BYTES
     rate_limited: set[int] = set()
     # Without its share as a limit, the long send group of an ordered endpoint would take a whole round.
@@ -300,8 +302,8 @@ def _apply_limits(
         if extra_bytes and remaining_bytes <= 0:
             choice.postponed_ids.add(endpoint_id)
             continue
-        is_bulk = group[0].priority == BULK and group[0].trigger != "probe" and endpoint.needs_bulk_slots
-        if is_bulk and bulk_slots <= 0:
+        is_bulk = group[0].priority == BULK and group[0].trigger != "probe"
+        if is_bulk and capacity.get_bulk_slots(endpoint) <= 0:
             choice.waits.setdefault(endpoint_id, BULK_DELAY_SECONDS)
             continue
         max_size = min(remaining, shares.get(endpoint_id, remaining))
@@ -318,7 +320,10 @@ def _apply_limits(
             remaining -= tokens
             remaining_bytes -= extra_bytes
             capacity.acquire(endpoint, extra_bytes)
-            bulk_slots -= is_bulk
+            if endpoint.needs_bulk_slots:
+                capacity.bulk_slots -= is_bulk
+            else:
+                capacity.slow_bulk_slots -= is_bulk
 
 
 def _fit_into_memory(

@@ -227,8 +227,8 @@ class EndpointSnapshot:
     def needs_bulk_slots(self) -> bool:
         """Whether the endpoint's bulk requests count against `Capacity.bulk_slots`.
 
-        Those few slots limit the rate at which requests finish. A receiver that takes longer to respond is
-        limited by its own concurrency, and would keep the slots from other endpoints.
+        Those few slots limit the rate at which requests finish. A receiver that takes longer to respond would
+        keep them from other endpoints, so its requests count against `Capacity.slow_bulk_slots` instead.
         """
         return self.state.latency_ms is None or self.state.latency_ms <= MAX_THROTTLED_RESPONSE_MS
 
@@ -340,6 +340,7 @@ class Capacity:
         used_by_tenant: the slots in use, by the endpoint's own tenant ID and partner ID. Each tenant of a
             partner is counted separately, and so are the partner's own endpoints.
         memory: the memory for the requests in those slots.
+        slow_bulk_slots: like `bulk_slots`, for slower receivers. See `EndpointSnapshot.needs_bulk_slots`.
     """
 
     slots: int
@@ -351,6 +352,7 @@ class Capacity:
     slow_used_by_endpoint: Counter[int] = field(default_factory=Counter)
     used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
     memory: MemoryBudget = field(default_factory=MemoryBudget)
+    slow_bulk_slots: int = MAX_LEASE_SIZE
 
     @classmethod
     def for_worker(cls, slots: int) -> Capacity:
@@ -362,6 +364,10 @@ class Capacity:
             reserved_slots=slots // RESERVED_SLOT_DIVISOR,
             memory=MemoryBudget.for_slots(slots),
         )
+
+    def get_bulk_slots(self, endpoint: EndpointSnapshot) -> int:
+        """Return the number of free slots that the endpoint's bulk requests may use."""
+        return self.bulk_slots if endpoint.needs_bulk_slots else self.slow_bulk_slots
 
     def has_slot_for(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> bool:
         """Return whether one more request to the endpoint may start.

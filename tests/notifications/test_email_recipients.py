@@ -11,7 +11,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from tests.support.pipeline.driving import run_pipeline
-from tests.support.pipeline.factories import EndpointFactory
+from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import clock, receiver
 from tests.support.pipeline.receiver import reply
 from webhooks_app import emit, endpoints
@@ -168,7 +168,8 @@ def test_outdated_email_is_not_retried(change, smtp, start, receiver):
     if change == "recovers":
         receiver.always(endpoint, reply(200))
         endpoints.update(endpoint, enabled=True)
-        endpoints.test(endpoint)
+        emit_for(endpoint)
+        run_pipeline()
     else:
         endpoints.delete(endpoint)
     start.wait(runs=3)

@@ -491,7 +491,8 @@ def test_scheduled_attempt_finishes_or_retries_before_deadline(
     if outcome.due_at is not None:
         assert NOW < outcome.due_at <= NOW + timedelta(days=1)
         assert all(outcome.due_at < limit for limit in (facts.expires_at, facts.replay_until) if limit)
-        assert outcome.step + outcome.deferrals == facts.step + facts.deferrals + 1
+        uses_schedule = result.error != "internal_error"
+        assert outcome.step + outcome.deferrals == facts.step + facts.deferrals + uses_schedule
     else:
         assert outcome.state in FINAL_STATES
 

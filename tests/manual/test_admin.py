@@ -65,7 +65,7 @@ def test_support_request_is_answered(endpoint, deliver, button):
     assert client.get(page_url("delivery", Delivery.objects.get().pk)).status_code == 200
     submit(client, find_link(client.get(customer_url), "Enable"))
     submit(client, verb_url(endpoint.pk, "test"))
-    assert "Working" in client.get(customer_url).text
+    assert "Working" not in client.get(customer_url).text
 
     submit(client, find_link(client.get(customer_url), button))
     assert len(deliver()) == 1
@@ -73,6 +73,7 @@ def test_support_request_is_answered(endpoint, deliver, button):
 
     link = submit(client, find_link(client.get(customer_url), "Create portal link")).context["url"]
     assert endpoint.public_id in Client().get(link, follow=True).text
+    assert "Working" in client.get(customer_url).text
 
 
 @pytest.mark.parametrize(

@@ -88,7 +88,7 @@ def test_new_api_key_can_be_copied_and_records_are_readable(scene, operator, ins
     page.goto(list_url("apikey") + "add/")
     page.get_by_label("Scope").select_option("tenant")
     page.get_by_label("Tenant or partner ID").fill("acme")
-    page.get_by_label("Everything except sending events").check()
+    page.get_by_label("Everything except sending and erasing events").check()
     page.get_by_role("button", name="Save", exact=True).click()
     page.get_by_role("button", name="Copy").click()
     expect(page.get_by_role("button", name="Copied")).to_be_visible()

@@ -13,7 +13,7 @@ from tests.e2e.conftest import make_stage
 from tests.support.net.servers import Authority
 from webhooks_app.worker.process import raise_file_limit
 
-from .cells import CELLS, MOST_MEMORY, SMALL, SMALL_CONTAINER
+from .cells import CELLS, SMALL, SMALL_CONTAINER
 from .receiver import Receiver
 from .running import DOMAIN, HANGING_SECONDS, run_cell
 
@@ -21,7 +21,8 @@ __all__ = ["make_stage"]
 
 pytestmark = pytest.mark.e2e
 
-MAX_MIB = 430
+MAX_MIB = 400
+# With hundreds of hanging hosts, libcurl keeps the most requests open.
 WORST_CASE_MIB = 450
 
 
@@ -42,7 +43,8 @@ def test_worker_starts_only_what_it_can_finish(cell, make_stage, redis_url, tmp_
         outcome = run_cell(cell, stage, receiver, drains=drains)
         stage.close()
     print(cell, outcome)
-    assert outcome.peak_mib < (WORST_CASE_MIB if cell == MOST_MEMORY else MAX_MIB)
+    is_worst_case = (cell.endpoints, cell.receiver, cell.transport) == (600, "hanging", "curl")
+    assert outcome.peak_mib < (WORST_CASE_MIB if is_worst_case else MAX_MIB)
     assert sum(outcome.failures.values()) <= outcome.attempts / 100
     assert (outcome.idle_periods, outcome.duplicates, outcome.held) == (0, 0, [])
     assert outcome.arrived == outcome.events or not drains

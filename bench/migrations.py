@@ -22,7 +22,7 @@ import django
 from django.conf import settings
 from django.db import connection
 
-apps = ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions", *sys.argv[2:]]
+apps = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "sessions")] + sys.argv[2:]
 settings.configure(INSTALLED_APPS=apps, DATABASES={"default": json.loads(sys.argv[1])}, SECRET_KEY="bench")
 django.setup()
 started = time.process_time()
@@ -53,6 +53,8 @@ def compare(url: str, other: Path) -> dict[str, float]:
         "extra_cpu_seconds": round(here - without_app, 2),
         "other_extra_cpu_seconds": round(there - without_app, 2),
         "ratio": round((here - without_app) / (there - without_app), 2),
+        "times_without_app": round(here / without_app, 1),
+        "other_times_without_app": round(there / without_app, 1),
     }
 
 

@@ -10,8 +10,10 @@ from django.db.migrations.loader import MigrationLoader
 
 from tests.migrations.rows import ROWS, VENDORS, insert, without_defaults
 from tests.support.databases import ALIAS, APP, SQUASHED, Database, migrations
+from webhooks_app import __version__
+from webhooks_app.migrations._folded import REPLACED
 
-LAST_REPLACED = "0038_search_suffixes"
+LAST_REPLACED = REPLACED[-1]
 IN_SCHEMA = "relnamespace = 'public'::regnamespace AND relname LIKE 'webhooks%'"
 POSTGRESQL_CATALOG = [
     f"SELECT relname, relkind, ARRAY(SELECT unnest(reloptions) ORDER BY 1) FROM pg_class WHERE {IN_SCHEMA}",
@@ -53,7 +55,7 @@ def test_both_paths_give_the_same_schema(database: Database):
     recorded = database.list_applied()
     database.migrate("zero")
     assert read_catalog(database) == database.list_applied() == set()
-    assert list(database.walk(LAST_REPLACED)) == migrations()[:38]
+    assert list(database.walk(LAST_REPLACED)) == REPLACED
     assert read_catalog(database) == squashed
     assert database.list_applied() == recorded
     assert len(squashed) > 300
@@ -61,17 +63,27 @@ def test_both_paths_give_the_same_schema(database: Database):
 
 def test_both_paths_give_the_same_models():
     loader = MigrationLoader(None, replace_migrations=False)
-    assert loader.get_migration(APP, SQUASHED).replaces == [(APP, name) for name in migrations()[:38]]
+    assert loader.get_migration(APP, SQUASHED).replaces == [
+        (APP, name) for name in migrations()[: len(REPLACED)]
+    ]
     states = [loader.project_state((APP, name)) for name in (SQUASHED, LAST_REPLACED)]
     assert MigrationAutodetector(*states).changes(loader.graph) == {}
 
 
 def test_new_database_uses_the_squashed_migration(sqlite: Database, capsys: pytest.CaptureFixture[str]):
     call_command("migrate", APP, database=ALIAS, plan=True)
-    assert re.findall(rf"{APP}\.(\w+)", capsys.readouterr().out) == [SQUASHED, *migrations()[38:]]
+    assert re.findall(rf"{APP}\.(\w+)", capsys.readouterr().out) == [SQUASHED, *migrations()[len(REPLACED) :]]
 
 
-@pytest.mark.parametrize("release", ["0007", "0024", "0038"])
+def test_migrations_of_a_project_do_not_come_to_depend_on_the_squashed_migration():
+    assert MigrationLoader(None).graph.leaf_nodes(APP) == [(APP, migrations()[-1])]
+
+
+def test_release_has_folded_its_migrations():
+    assert __version__.endswith(".dev0") or migrations()[:-1] == REPLACED
+
+
+@pytest.mark.parametrize("release", ["0007", "0024", "0038", "0057"])
 def test_squashed_database_rolls_back_to_a_release_and_upgrades_again(database: Database, release: str):
     database.migrate(release)
     expected = without_defaults(database.schema()), database.list_applied() - {SQUASHED}

@@ -190,6 +190,19 @@ def test_timeouts_that_are_not_due_do_not_hide_a_new_event(configure, clock, mon
     assert consumer.take(limit=1) == ["new"]
 
 
+def test_pull_that_is_out_of_time_leaves_timeouts_to_the_next_one(configure, clock, monkeypatch):
+    configure(PULL_ACK_SECONDS=1)
+    monkeypatch.setattr("webhooks_app.pipeline.pull.claim.MAX_LIMIT", 1)
+    monkeypatch.setattr("webhooks_app.actions.deliveries.pull.MAX_SEARCH_SECONDS", 0)
+    consumer = Consumer()
+    send(*range(12))
+    for _ in range(12):
+        endpoints.pull(consumer.endpoint, limit=1)
+    clock.advance(seconds=2)
+    send("new")
+    assert [consumer.take(limit=1) for _ in range(3)] == [[], [], ["new"]]
+
+
 def test_pull_reads_and_leases_only_what_fits_into_its_response(monkeypatch):
     monkeypatch.setattr(pull, "MAX_RESPONSE_BYTES", 10_000)
     monkeypatch.setattr(offer, "MAX_RESPONSE_BYTES", 10_000)

@@ -1,5 +1,6 @@
 """The operations of a pull endpoint's consumer, and the endpoint's test events."""
 
+import time
 from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 from typing import Final
@@ -31,6 +32,8 @@ from ..endpoints.pull import require_consumer
 
 # A pull continues past this many batches that it cannot offer, such as those of an unavailable outbox.
 MAX_CLAIMS: Final = 10
+# A pull that has found nothing to offer, but only timeouts to record, leaves the rest to the next one.
+MAX_SEARCH_SECONDS: Final = 5.0
 
 
 def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMIT) -> list[PulledMessage]:
@@ -48,12 +51,14 @@ def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMI
     _check_number("limit", limit, MAX_LIMIT)
     alias = conf.current().DATABASE
     claim_count = 0
+    deadline = time.monotonic() + MAX_SEARCH_SECONDS
     while True:
         pull = _claim_deliveries(alias, endpoint, limit)
         messages = build_messages(alias, pull.lease)
         # Each timeout is recorded only once, and must not hide the events that are ready.
         claim_count += bool(pull.lease.groups) or not pull.timeouts
-        if messages or not (pull.lease.groups or pull.has_more) or claim_count == MAX_CLAIMS:
+        is_spent = claim_count == MAX_CLAIMS or time.monotonic() >= deadline
+        if messages or is_spent or not (pull.lease.groups or pull.has_more):
             return messages
 
 

@@ -1,9 +1,8 @@
 """Checks of the databases that store the outbox and the deliveries."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 from django.db import connections
@@ -116,33 +115,4 @@ def _list_tenant_apps() -> list[str]:
     ]
 
 
-def check_query_cache(settings: conf.Settings) -> Iterator[CheckMessage]:
-    """Workers write without Django's cursor, so django-cachalot does not notice their changes."""
-    if not apps.is_installed("cachalot") or not getattr(django_settings, "CACHALOT_ENABLED", True):
-        return
-    cached_aliases = getattr(django_settings, "CACHALOT_DATABASES", "supported_only")
-    aliases = {settings.DATABASE, *settings.OUTBOX_DATABASES}
-    if cached_aliases != "supported_only" and aliases.isdisjoint(cached_aliases):
-        return
-    tables = _list_tables(["webhooks_app"]) - _read_cachalot_tables("UNCACHABLE")
-    if only_cached := _read_cachalot_tables("ONLY_CACHABLE"):
-        tables &= only_cached
-    if tables:
-        yield build_message(
-            "W021",
-            "django-cachalot caches the app's tables, so the portal, the API and the admin show old states.",
-            'Add "webhooks_app" to CACHALOT_UNCACHABLE_APPS.',
-        )
-
-
-def _read_cachalot_tables(kind: str) -> set[str]:
-    """Return the tables that a pair of django-cachalot's settings names, directly or through their apps."""
-    tables = getattr(django_settings, f"CACHALOT_{kind}_TABLES", ())
-    return {*tables, *_list_tables(getattr(django_settings, f"CACHALOT_{kind}_APPS", ()))}
-
-
-def _list_tables(app_labels: Collection[str]) -> set[str]:
-    return {model._meta.db_table for model in apps.get_models() if model._meta.app_label in app_labels}
-
-
-CHECKS = (check_databases, check_emit_database, check_time_zones, check_tenant_schemas, check_query_cache)
+CHECKS = (check_databases, check_emit_database, check_time_zones, check_tenant_schemas)

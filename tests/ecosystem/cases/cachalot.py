@@ -7,11 +7,10 @@ from contextlib import suppress
 
 from cachalot.api import invalidate
 from cachalot.settings import cachalot_settings
-from django.apps import apps
 from django.contrib.auth.models import Group
-from django.core.checks import run_checks
 from django.db import connections, transaction
 from django.test import override_settings
+from django.test.utils import CaptureQueriesContext
 
 import webhooks_app
 from tests.ecosystem.project import database
@@ -19,24 +18,6 @@ from tests.ecosystem.project.case import save
 from tests.ecosystem.project.delivering import receive
 
 CASES = []
-
-
-def list_configurations():
-    """Return settings, each with whether the package then caches the app's tables."""
-    tables = [model._meta.db_table for model in apps.get_app_config("webhooks_app").get_models()]
-    return [
-        ({}, True),
-        ({"CACHALOT_UNCACHABLE_APPS": ["webhooks_app"]}, False),
-        ({"CACHALOT_UNCACHABLE_APPS": ["auth"]}, True),
-        ({"CACHALOT_UNCACHABLE_TABLES": tables}, False),
-        ({"CACHALOT_UNCACHABLE_TABLES": ["webhooks_app_event"]}, True),
-        ({"CACHALOT_ONLY_CACHABLE_APPS": ["auth"]}, False),
-        ({"CACHALOT_ONLY_CACHABLE_TABLES": ["auth_user"]}, False),
-        ({"CACHALOT_ONLY_CACHABLE_TABLES": ["webhooks_app_delivery"]}, True),
-        ({"CACHALOT_DATABASES": ["replica"]}, False),
-        ({"CACHALOT_DATABASES": ["default"]}, True),
-        ({"CACHALOT_ENABLED": False}, False),
-    ]
 
 
 def shows_an_old_state():
@@ -58,7 +39,7 @@ def check_current_code():
         connections.close_all()
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
             pool.submit(check_deferred_transactions, is_cachalot_first).result()
-    check_warning()
+    check_cached_tables()
 
 
 def check_deferred_transactions(is_cachalot_first):
@@ -89,11 +70,14 @@ def check_deferred_transactions(is_cachalot_first):
     group.delete()
 
 
-def check_warning():
-    """The system check warns exactly if a delivered event still appears to be pending."""
+def check_cached_tables():
+    """A delivered event never appears to be pending, and the project's tables are still cached."""
     with receive(["order.*"]):
-        for values, is_cached in list_configurations():
+        for values in ({}, {"CACHALOT_ONLY_CACHABLE_APPS": ["auth", "webhooks_app"]}):
             with override_settings(**values):
-                cachalot_settings.reload()
-                warns = "webhooks_app.W021" in [message.id for message in run_checks(tags=["webhooks"])]
-                assert (warns, shows_an_old_state()) == (is_cached, is_cached), values
+                if values:
+                    cachalot_settings.load()
+                assert not shows_an_old_state(), values
+                with CaptureQueriesContext(connections["default"]) as queries:
+                    assert Group.objects.count() == Group.objects.count()
+                assert len(queries) == 1

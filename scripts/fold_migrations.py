@@ -35,7 +35,7 @@ OPERATIONS = [
 {operations}
 ]
 '''
-EMPTY_TEMPLATE = '''"""Follow the squashed migration, so that a project's migrations depend on this one instead."""
+EMPTY_TEMPLATE = '''"""Do nothing, so that projects depend on this migration instead of the squashed one."""
 
 from django.db import migrations
 

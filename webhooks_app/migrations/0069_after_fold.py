@@ -1,4 +1,4 @@
-"""Follow the squashed migration, so that a project's migrations depend on this one instead."""
+"""Do nothing, so that projects depend on this migration instead of the squashed one."""
 
 from django.db import migrations
 

@@ -19,7 +19,7 @@ from tests.support.pipeline.factories import EndpointFactory
 from tests.support.pipeline.fixtures import clock, receiver
 from tests.support.pipeline.receiver import reply
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import emit, tasks
+from webhooks_app import emit, endpoints, tasks
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause
 from webhooks_app.actions.python_caller import SYSTEM_ACTOR
 from webhooks_app.models import Delivery, Incident
@@ -116,6 +116,30 @@ def test_endpoint_that_is_disabled_again_is_reported_again(endpoint, send, subje
         send(endpoint, 410)
         assert subjects_after(minutes=1) == ["Endpoint was disabled: Orders"]
         enable(SYSTEM_ACTOR, endpoint)
+
+
+def test_failure_after_a_passing_test_is_reported_again(endpoint, send, subjects_after, receiver):
+    send(endpoint, 500)
+    assert subjects_after(minutes=16) == ["Endpoint is failing: Orders"]
+    Delivery.objects.update(state="exhausted", due_at=None)
+    assert subjects_after(minutes=1) == []
+    receiver.always(endpoint, reply(200))
+    assert not endpoints.test(endpoint).error
+    assert subjects_after(days=7) == []
+    send(endpoint, 500)
+    assert subjects_after(minutes=16) == ["Endpoint is failing: Orders"]
+    assert subjects_after(hours=1) == []
+
+
+def test_frequent_tests_do_not_repeat_a_warning(endpoint, send, subjects_after, receiver, clock):
+    send(endpoint, 500, count=60)
+    assert subjects_after(hours=13) == ["Endpoint will be disabled: Orders"]
+    for _ in range(3):
+        clock.advance(seconds=1)
+        receiver.always(endpoint, reply(200))
+        assert not endpoints.test(endpoint).error
+        send(endpoint, 500)
+        assert subjects_after(minutes=10) == []
 
 
 def test_brief_outage_sends_nothing(endpoint, send, subjects_after):

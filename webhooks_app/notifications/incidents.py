@@ -184,6 +184,7 @@ def _find_due_stage(
         if is_working
         else None,
         is_not_polled=_is_not_polled(endpoint, now, outage),
+        tested_at=state.tested_at if is_failing else None,
     )
     return get_due_stage(
         condition,

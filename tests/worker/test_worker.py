@@ -314,6 +314,23 @@ def test_recoveries_to_slow_receivers_leave_half_of_the_slots_to_live_traffic(
     until(lambda: delivered() == 150)
 
 
+def test_a_recovery_does_not_fill_the_queue_of_a_slow_receiver(
+    bulk_throttle, worker, receiver, until, blocking_receiver
+):
+    slow = EndpointFactory(state__window=100, state__latency_ms=600)
+    receiver.always(slow, blocking_receiver)
+    bulk_work(slow, 30)
+    bulk_throttle.record_live_traffic()
+    worker().wake()
+    until(claimed)
+    emit_for(slow)
+    worker().wake()
+    until(lambda: claimed() > THROTTLED_BULK_LIMIT)
+    assert claimed() == THROTTLED_BULK_LIMIT + 1
+    blocking_receiver.opened.set()
+    until(lambda: delivered() == 31)
+
+
 @pytest.mark.parametrize(("live", "maximum"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
 def test_live_traffic_limits_bulk_requests_in_flight(
     live: bool,

@@ -9,7 +9,7 @@ import logging
 import math
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -32,7 +32,12 @@ from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.master_keys import may_take_work
 from ..pipeline.memory import count_extra_bytes
 from ..pipeline.reporting import announce
-from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
+from ..pipeline.scheduling.admission import (
+    MAX_LEASE_SIZE,
+    MAX_REQUESTS_PER_ENDPOINT,
+    Capacity,
+    EndpointSnapshot,
+)
 from ..pipeline.scheduling.scheduler_state import SchedulerState
 from ..pipeline.scheduling.states import EPOCH, StateLock
 from ..pipeline.sending.in_flight import prepare_sending
@@ -101,6 +106,7 @@ class Worker:
         self._capacity = Capacity.for_worker(self.senders.max_requests)
         self._bulk_in_flight = 0
         self._slow_bulk_in_flight = 0
+        self._bulk_by_endpoint: Counter[int] = Counter()
         self._max_endpoints = MAX_LEASE_SIZE
         # A lower bound for the endpoints' poll times.
         self._since = EPOCH
@@ -241,8 +247,17 @@ class Worker:
     def _release_finished_groups(self) -> None:
         for endpoint, group in self._recorder.take_finished_groups():
             self._capacity.release(endpoint, count_extra_bytes(endpoint, group))
-            self._bulk_in_flight -= group[0].priority == BULK and endpoint.needs_bulk_slots
-            self._slow_bulk_in_flight -= group[0].priority == BULK and not endpoint.needs_bulk_slots
+            if group[0].priority == BULK:
+                self._count_bulk_requests(endpoint, -1)
+
+    def _count_bulk_requests(self, endpoint: EndpointSnapshot, change: int) -> None:
+        if endpoint.needs_bulk_slots:
+            self._bulk_in_flight += change
+        else:
+            self._slow_bulk_in_flight += change
+        self._bulk_by_endpoint[endpoint.endpoint_id] += change
+        if not self._bulk_by_endpoint[endpoint.endpoint_id]:
+            del self._bulk_by_endpoint[endpoint.endpoint_id]
 
     def _run_pass(self, due_ids: set[int]) -> None:
         """Run a pass. If only new events have woken the worker, it needs no poll."""
@@ -369,6 +384,8 @@ class Worker:
             self._capacity,
             bulk_slots=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight),
             slow_bulk_slots=max(0, slow_bulk_limit - self._slow_bulk_in_flight),
+            bulk_limit=self.bulk_throttle.bulk_limit,
+            bulk_used_by_endpoint=self._bulk_by_endpoint,
         )
 
     def _claim(self, now: datetime, work: PassResult, due_ids: set[int]) -> None:
@@ -409,8 +426,8 @@ class Worker:
             for group in lease.groups:
                 endpoint = lease.endpoints[group[0].endpoint_id]
                 self._capacity.acquire(endpoint, count_extra_bytes(endpoint, group))
-                self._bulk_in_flight += group[0].priority == BULK and endpoint.needs_bulk_slots
-                self._slow_bulk_in_flight += group[0].priority == BULK and not endpoint.needs_bulk_slots
+                if group[0].priority == BULK:
+                    self._count_bulk_requests(endpoint, 1)
             for steps in in_flight.iter_send_steps(self.is_stopping):
                 self.senders.submit(steps)
         # Another process may have slots for an owner that has used up its share in this one.

@@ -341,6 +341,9 @@ class Capacity:
             partner is counted separately, and so are the partner's own endpoints.
         memory: the memory for the requests in those slots.
         slow_bulk_slots: like `bulk_slots`, for slower receivers. See `EndpointSnapshot.needs_bulk_slots`.
+        bulk_limit: the maximum number of bulk requests to one endpoint. New events wait behind them in the
+            receiver's queue.
+        bulk_used_by_endpoint: the bulk requests that were in flight before this claim, by endpoint ID.
     """
 
     slots: int
@@ -353,6 +356,8 @@ class Capacity:
     used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     slow_bulk_slots: int = MAX_LEASE_SIZE
+    bulk_limit: int = MAX_LEASE_SIZE
+    bulk_used_by_endpoint: Counter[int] = field(default_factory=Counter)
 
     @classmethod
     def for_worker(cls, slots: int) -> Capacity:
@@ -367,7 +372,8 @@ class Capacity:
 
     def get_bulk_slots(self, endpoint: EndpointSnapshot) -> int:
         """Return the number of free slots that the endpoint's bulk requests may use."""
-        return self.bulk_slots if endpoint.needs_bulk_slots else self.slow_bulk_slots
+        shared = self.bulk_slots if endpoint.needs_bulk_slots else self.slow_bulk_slots
+        return min(shared, max(0, self.bulk_limit - self.bulk_used_by_endpoint[endpoint.endpoint_id]))
 
     def has_slot_for(self, endpoint: EndpointSnapshot, extra_bytes: int = 0) -> bool:
         """Return whether one more request to the endpoint may start.

@@ -62,16 +62,25 @@ def adapt_policy(policy: Policy) -> Policy:
     return replace(policy, breaker=None, auto_disable=None)
 
 
-def choose_offer[T: Candidate](oldest: Sequence[T], *, limit: int, credit: int) -> list[T]:
+def choose_offer[T: Candidate](
+    oldest: Sequence[T], *, limit: int, credit: int, timed_out: Sequence[Candidate]
+) -> list[T]:
     """Return the deliveries to offer together: the first one, and those with the same `max_offer_size`.
 
-    An event that is being isolated therefore never delays new events.
+    If a halved offer has just `timed_out`, new events come first. Events that are being isolated therefore
+    cannot take every pull of a consumer that pulls rarely.
     """
     if not oldest:
         return []
+    if _count_halved(timed_out) and (offer := _fill_offer(oldest, max_size=None, limit=limit)):
+        return offer
     max_size = oldest[0].max_offer_size
     if max_size is not None:
         limit = min(limit, max(max_size, GROWTH_FACTOR * (credit - max_size)))
+    return _fill_offer(oldest, max_size=max_size, limit=limit)
+
+
+def _fill_offer[T: Candidate](oldest: Sequence[T], *, max_size: int | None, limit: int) -> list[T]:
     offer: list[T] = []
     skipped_lanes = set()
     total_bytes = 0

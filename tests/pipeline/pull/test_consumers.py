@@ -1,9 +1,14 @@
 """A consumer gets its events promptly and in order after each kind of failure. `-rP` shows the figures."""
 
+import json
 from itertools import pairwise
 from math import ceil
 
 import pytest
+from django.db import transaction
+
+from webhooks_app import emit, endpoints
+from webhooks_app.worker import inline
 
 from .simulation import SITUATIONS, Simulation
 
@@ -56,3 +61,22 @@ def test_consumer(configure, clock, name, ordering):
         crashes = [len(numbers) for numbers in record.pulls if set(situation.bad_events) & set(numbers)]
         assert len(crashes) > 2
         assert all(size <= ceil(previous / 2) for previous, size in pairwise(crashes))
+
+
+@pytest.mark.parametrize("ordering", ["none", "subject"])
+def test_bad_events_do_not_starve_a_consumer_that_pulls_once_an_hour(configure, clock, ordering):
+    configure(PULL_ENDPOINTS=True, PULL_IDLE_MINUTES=120)
+    endpoint = endpoints.create_pull(["*"], "acme", ordering=ordering).endpoint
+    bad_numbers = {0, 1}
+    offered = []
+    for hour in range(7):
+        with transaction.atomic():
+            for number in range(3 * hour, 3 * hour + 3):
+                emit("a.b", {"n": number}, tenant="acme", subject=str(number))
+        inline.run()
+        ids = {json.loads(message.body)["data"]["n"]: message.id for message in endpoints.pull(endpoint)}
+        endpoints.ack(endpoint, [ids[number] for number in ids.keys() - bad_numbers])
+        offered += ids
+        assert set(range(3 * hour)) <= set(offered), "A new event waits for at most one more pull."
+        clock.advance(hours=1)
+    assert offered.count(0) > 2

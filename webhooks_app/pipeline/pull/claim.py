@@ -16,7 +16,7 @@ from ..record.endpoints import Recorded
 from ..reporting.operational_events import write_changes
 from ..scheduling.admission import EndpointSnapshot
 from ..scheduling.states import States, request_states
-from ..work import HealthChange, Lease, SendGroup
+from ..work import ClaimedDelivery, HealthChange, Lease, SendGroup
 from .record import find_expired, record_timeouts
 
 # A search is repeated if it finished, descheduled or timed out deliveries, because others may follow them.
@@ -47,6 +47,7 @@ class PullResult:
     lease: Lease
     endpoint: EndpointSnapshot | None = None
     timeouts: list[Recorded] = field(default_factory=list)
+    timed_out: list[ClaimedDelivery] = field(default_factory=list)
     has_more: bool = False
 
 
@@ -75,7 +76,7 @@ def _lease_offer(tx: Tx, pull: PullResult, endpoint: EndpointSnapshot, now: date
     groups = _find_groups(tx, pull, endpoint, now)
     oldest = list(merge(*groups, key=lambda delivery: delivery.event_id))  # Each group keeps its order.
     credit = 0 if pull.timeouts else endpoint.state.offer_credit
-    if offer := choose_offer(oldest, limit=endpoint.max_batch_size, credit=credit):
+    if offer := choose_offer(oldest, limit=endpoint.max_batch_size, credit=credit, timed_out=pull.timed_out):
         ids = [delivery.id for delivery in offer]
         tx.execute(_CLAIM_DELIVERIES, {"token": lease.token, "until": lease.until, "now": now, "ids": ids})
         lease.groups = (tuple(offer),)
@@ -114,6 +115,7 @@ def _find_groups(tx: Tx, pull: PullResult, endpoint: EndpointSnapshot, now: date
             # A smaller search would find only a part of the deliveries that have timed out together.
             if read_limit == MAX_LIMIT:
                 pull.timeouts += record_timeouts(tx, endpoint, expired, now)
+                pull.timed_out += [row.delivery for row in expired]
             expired_ids = {row.delivery.id for row in expired}
             groups = [group for group in groups if group[0].id not in expired_ids]
         pull.has_more = bool(expired) or (not groups and endpoint_id in candidates.poll_again)

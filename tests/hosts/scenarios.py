@@ -19,6 +19,7 @@ OTHER_STATUSES = {
     r"api:receipts|portal:(resend|example)": 405,
     r"api:docs-redirect|admin:webhooks_app_(endpoint_search|event_waiting)": 302,
     r"portal:consumer": 404,  # Only a pull endpoint has this page.
+    r"admin:webhooks_app_(tenant|partner)_(suspend|resume)": 404,  # The query string names the owner.
 }
 # The routes that need an extra.
 EXTRA_OF_ROUTE = {"api:metrics": "prometheus", "api:schema": "schemas"}

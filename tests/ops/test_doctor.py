@@ -166,7 +166,7 @@ def test_missing_migrations(monkeypatch):
 
     monkeypatch.setattr(MigrationExecutor, "migration_plan", everything)
     finding = worst("database default")
-    assert "0039_progress" in finding.message
+    assert "initial_squashed_0038" in finding.message
     assert "migrate --database default" in finding.fix
 
 

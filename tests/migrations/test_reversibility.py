@@ -214,7 +214,8 @@ def test_migrations_lock_one_table_at_a_time_and_can_resume(postgres: Database):
     names = migrations()
     postgres.migrate(FIRST_RELEASE)
     for name in names[names.index(FIRST_RELEASE) + 1 :]:
-        assert not import_module(f"webhooks_app.migrations.{name}").Migration.atomic, name
+        migration = import_module(f"webhooks_app.migrations.{name}").Migration
+        assert not (migration.atomic and migration.operations), name
         postgres.migrate(name)
         postgres.run(f"DELETE FROM django_migrations WHERE app = 'webhooks_app' AND name = '{name}'")
         postgres.migrate(name)

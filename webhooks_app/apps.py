@@ -22,7 +22,7 @@ class WebhooksAppConfig(AppConfig):
     def ready(self) -> None:
         """Import the modules that register checks and tasks, and install the database router."""
         from . import checks  # noqa: F401
-        from .db import query_cache, routers
+        from .db import routers
         from .db.mysql.schema import create_tables
         from .pipeline.publisher import register_queue
         from .scrubbing import protect_error_reports
@@ -34,7 +34,10 @@ class WebhooksAppConfig(AppConfig):
         protect_error_reports()
         extend_hidden_names()
         routers.install()
-        query_cache.exclude_tables()
+        if self.apps.is_installed("cachalot"):
+            from .db.query_cache import exclude_tables
+
+            exclude_tables()
         pre_migrate.connect(_check_rollback, sender=self)
         pre_migrate.connect(create_tables, sender=self)
         self.debug_at_startup = bool(settings.DEBUG)

@@ -4,7 +4,6 @@ Workers write without Django's cursor, so the package would not notice their cha
 showing old states.
 """
 
-from django.apps import apps
 from django.conf import settings
 from django.utils.module_loading import import_string
 
@@ -12,8 +11,7 @@ from .routers import APP_LABEL
 
 
 def exclude_tables() -> None:
-    """Add the app to CACHALOT_UNCACHABLE_APPS, if the project has installed that package."""
-    if apps.is_installed("cachalot"):
-        settings.CACHALOT_UNCACHABLE_APPS = {*getattr(settings, "CACHALOT_UNCACHABLE_APPS", ()), APP_LABEL}
-        # If the package comes first in INSTALLED_APPS, it has already read its settings.
-        import_string("cachalot.settings.cachalot_settings").load()
+    """Add the app to CACHALOT_UNCACHABLE_APPS."""
+    settings.CACHALOT_UNCACHABLE_APPS = {*getattr(settings, "CACHALOT_UNCACHABLE_APPS", ()), APP_LABEL}
+    # If the package comes first in INSTALLED_APPS, it has already read its settings.
+    import_string("cachalot.settings.cachalot_settings").load()

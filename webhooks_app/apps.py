@@ -4,7 +4,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from django.apps import AppConfig
+from django.apps import AppConfig, apps
 from django.conf import settings
 from django.db.models.signals import pre_migrate
 
@@ -34,7 +34,7 @@ class WebhooksAppConfig(AppConfig):
         protect_error_reports()
         extend_hidden_names()
         routers.install()
-        if self.apps.is_installed("cachalot"):
+        if apps.is_installed("cachalot"):
             from .db.query_cache import exclude_tables
 
             exclude_tables()

@@ -7,7 +7,7 @@ after the ones that it replaces (see `Migration.mutate_state`).
 
 from importlib import import_module
 
-from django.db import migrations
+from django.db import migrations, router
 
 from ._concurrently import RunDDL
 from ._folded import OPERATIONS, REPLACED
@@ -35,6 +35,14 @@ def finish_tables(apps, schema_editor):
         schema_editor.execute(f"DROP INDEX {name}")
 
 
+class RunTableDDL(RunDDL):
+    """Run DDL that follows no relations, without first building every model of the project again."""
+
+    def database_forwards(self, app_label, schema_editor, from_state, to_state):
+        if router.allow_migrate(schema_editor.connection.alias, app_label):
+            self.code(from_state.apps, schema_editor)
+
+
 class Migration(migrations.Migration):
     replaces = [("webhooks_app", name) for name in REPLACED]
 
@@ -42,7 +50,7 @@ class Migration(migrations.Migration):
 
     dependencies = []
 
-    operations = [*OPERATIONS, RunDDL(finish_tables, migrations.RunPython.noop)]
+    operations = [*OPERATIONS, RunTableDDL(finish_tables, migrations.RunPython.noop)]
 
     def mutate_state(self, project_state, preserve=True):
         """Leave the state unchanged if the replaced migrations have already built it.

@@ -9,7 +9,7 @@ from pydantic import BaseModel
 from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, events, names, tags, updates
-from tests.support.connect.models import Coupon, Gift, Invoice, Line, Order
+from tests.support.connect.models import Coupon, Gift, Invoice, Line, Order, Tag
 from webhooks_app import emit
 
 __all__ = ["tags"]
@@ -178,6 +178,47 @@ def test_key_that_a_deletion_clears_is_reported_if_it_is_sent(tables, serializer
     order.coupon.delete()
     assert list_types() == ["updated"] * is_sent
     assert "spring" not in str(events())
+
+
+class LineSchema(BaseModel):
+    order: OrderSchema
+
+
+def nest_order(**fields):
+    return build_serializer(order=build_serializer(**fields)())
+
+
+@pytest.mark.parametrize(
+    ("serializer", "expected"),
+    [
+        (
+            nest_order(coupon=serializers.PrimaryKeyRelatedField(read_only=True)),
+            [{"order": {"coupon": None}}],
+        ),
+        (build_serializer(key=serializers.IntegerField(source="order.coupon_id")), [{"key": None}]),
+        (LineSchema, [{"order": {"coupon_id": None}}]),
+        (nest_order(total=serializers.IntegerField()), []),
+        (build_serializer(coupon=serializers.CharField(source="name")), []),
+        (lambda line: line.order.total, []),
+    ],
+)
+def test_cleared_key_of_a_related_row_is_reported_if_it_is_sent(tables, serializer, expected):
+    order = Order.objects.create(coupon=Coupon.objects.create())
+    Line.objects.create(order=order)
+    connect(serializer, Line, related=["order"])
+    order.coupon.save()
+    order.coupon.delete()
+    assert updates() == expected
+
+
+@pytest.mark.parametrize("source", ["orders", "orders.all"])
+def test_cleared_key_in_a_nested_list_is_reported(tags, source):
+    order = Order.objects.create(coupon=Coupon.objects.create())
+    order.tags.add(tags[0])
+    nested = build_serializer(coupon_id=serializers.IntegerField())(source=source, many=True)
+    connect(build_serializer(rows=nested), Tag, related=["orders"])
+    order.coupon.delete()
+    assert updates() == [{"rows": [{"coupon_id": None}]}]
 
 
 def test_serializer_that_fails_for_an_anonymous_user_gets_no_request(db):

@@ -149,6 +149,9 @@ def connect_model(
             relations.watch_many_to_many(model, register)
         if schema_class is not None:
             relations.watch_set_null(model, register)
+            for watch in watches:
+                if isinstance(watch, relations.RowWatch) and not watch.is_for_tenant:
+                    relations.watch_set_null(watch.model, register, prefix=watch.prefix, path=watch.path)
 
 
 def _register_types(binding: Binding, *, is_requested: bool) -> None:

@@ -48,6 +48,7 @@ class Binding:
     # The arguments for the serializer and for `emit()` as they were passed, for schemas and system checks.
     declared: Mapping[str, Any] = field(default_factory=dict)
     watches: list[Watch] = field(default_factory=list)
+    _read_attributes_by_path: dict[str, frozenset[str]] = field(default_factory=dict, init=False)
 
     @property
     def has_tenant(self) -> bool:
@@ -105,13 +106,22 @@ class Binding:
         """Return the DRF serializer without an instance, so that its fields can be inspected."""
         return build_serializer(self.declared["serializer"], self.declared["context"])
 
-    @cached_property
+    @property
     def read_attributes(self) -> frozenset[str] | None:
         """The attributes of the row that a declared serializer sends, or None if they are unknown."""
+        return self.list_read_attributes("") or None
+
+    def list_read_attributes(self, path: str) -> frozenset[str]:
+        """Return the attributes that a declared serializer is known to send of the rows at `path`."""
+        if path not in self._read_attributes_by_path:
+            self._read_attributes_by_path[path] = self._inspect_serializer(path)
+        return self._read_attributes_by_path[path]
+
+    def _inspect_serializer(self, path: str) -> frozenset[str]:
         with suppress(Exception):  # The serializer can need a row or a context that only a save provides.
-            is_drf = is_drf_serializer(self.schema_class)
-            return list_read_attributes(self.build_serializer() if is_drf else self.schema_class) or None
-        return None
+            source = self.build_serializer() if is_drf_serializer(self.schema_class) else self.schema_class
+            return list_read_attributes(source, path.split("__") if path else ())
+        return frozenset()
 
     def list_password_paths(self, source: Any = None) -> frozenset[str]:
         """Return the paths that the events omit, according to the serializer and a schema's `source`."""

@@ -91,9 +91,11 @@ def _counts(binding: Binding, watch: Watch) -> bool:
         # The connected row outlives an object such as a membership, and one whose key is cleared.
         return watch.foreign_key is not None or watch.updated_key is not None
     key = watch.updated_key
-    if key is None or binding.read_attributes is None:
+    if key is None:
         return True
-    return not binding.read_attributes.isdisjoint([key.name, key.attname])
+    parent_path = watch.path.rpartition("__")[0]
+    read = binding.list_read_attributes(parent_path) if parent_path else binding.read_attributes
+    return read is None or not read.isdisjoint([key.name, key.attname])
 
 
 def _can_clear_tenant(binding: Binding, watch: Watch) -> bool:

@@ -171,13 +171,19 @@ def watch_many_to_many(model: type[Model], register: Callable[[list[Watch]], Non
             )
 
 
-def watch_set_null(model: type[Model], register: Callable[[list[Watch]], None]) -> None:
-    """Call `register` with a watch for each foreign key of `model` that Django updates on a deletion."""
+def watch_set_null(
+    model: type[Model], register: Callable[[list[Watch]], None], *, prefix: str = "", path: str = ""
+) -> None:
+    """Call `register` with a watch for each foreign key of `model` that Django updates on a deletion.
+
+    `prefix` and `path` lead from the connected model to `model`, as in `RowWatch`.
+    """
 
     def register_field(_: type[Model], target: type[Model], field: Any) -> None:
-        register(
-            [RowWatch(get_concrete_model(target), f"{field.name}__", includes_saves=False, updated_key=field)]
-        )
+        table = get_concrete_model(target)
+        lookup = f"{prefix}{field.name}__"
+        accessors = f"{path}__{field.name}" if path else field.name
+        register([RowWatch(table, lookup, includes_saves=False, updated_key=field, path=accessors)])
 
     for field in filter(is_updated_by_deletion, model._meta.fields):
         lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)

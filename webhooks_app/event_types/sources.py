@@ -1,6 +1,6 @@
 """Inspect the classes that describe event data: DRF serializers, pydantic models and dataclasses."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import is_dataclass
 from itertools import islice
 from typing import Any, Final, get_args, get_origin
@@ -74,11 +74,20 @@ def find_password_paths(source: Any, model: type[Model] | None = None) -> frozen
     return frozenset(paths)
 
 
-def list_read_attributes(source: Any) -> frozenset[str]:
-    """Return the attributes of its object that a DRF serializer or a pydantic model is declared to read."""
+def list_read_attributes(source: Any, path: Sequence[str] = ()) -> frozenset[str]:
+    """Return the attributes that a DRF serializer or a pydantic model is declared to read.
+
+    They are those of its own object, or of the objects that the accessors in `path` lead to.
+    """
     names: set[str] = set()
-    for _, attributes, nested in _iter_fields(source):
-        names.update(attributes[:1] or [name for child in nested for name in list_read_attributes(child)])
+    for _, attributes, nested in _iter_fields(_unwrap_list(source)):
+        steps = [name for name in attributes if name != "all"]  # As in `source="members.all"`.
+        if any(step != accessor for step, accessor in zip(steps, path, strict=False)):
+            continue
+        if len(steps) > len(path):
+            names.add(steps[len(path)])
+        else:
+            names.update(*(list_read_attributes(child, path[len(steps) :]) for child in nested))
     return frozenset(names)
 
 

@@ -9,10 +9,12 @@ from django.db import DataError, IntegrityError, connection, connections, transa
 
 from tests.support.pipeline.driving import ALIAS, check_invariants, committed, send
 from tests.support.pipeline.factories import EndpointFactory, emit_for
+from webhooks_app import on_event
 from webhooks_app.db.transactions import Tx, db_now, run_transaction
 from webhooks_app.models import Attempt, PipelineLock
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
+from webhooks_app.pipeline.reporting.listeners import take_calls
 from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import polling
@@ -78,6 +80,16 @@ def test_round_trips_of_a_backlog_are_per_batch(receiver):
         trips["record"], _ = count_round_trips(record)
     assert trips == {"poll": 1, "fan out": 4, "claim": 4, "send": 0, "record": 2}
     assert Attempt.objects.filter(status="succeeded").count() == 60
+
+
+def test_listener_call_takes_two_round_trips():
+    on_event()(lambda event: None)
+    events = emit_for("acme", 2)
+    fan_out_batch(ALIAS, ALIAS)
+    calls = take_calls(ALIAS)
+    next(calls)  # The first call also checks the connection.
+    trips, call = count_round_trips(next, calls)
+    assert (trips, call.event.event_id) == (2, events[1].id)
 
 
 @pytest.mark.parametrize("value", ["'; SELECT 1; --", "a\\'b %s $1 é😀", "", b"\x00'\\\xff", -1, 0.5, None])

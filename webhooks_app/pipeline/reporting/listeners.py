@@ -7,7 +7,7 @@ crash loses only the call in progress. A process without listeners runs none of 
 
 import json
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -17,7 +17,7 @@ from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, check_patterns, m
 from ...core.validation import InvalidValue
 from ...db.transactions import Tx, run_transaction
 from ...exceptions import ConfigurationError
-from ...models import Delivery, Event, ListenerCall, OutboxEntry
+from ...models import Delivery, ListenerCall, OutboxEntry
 from ...runtime.callbacks import call_synchronously, get_function_name
 
 if TYPE_CHECKING:
@@ -47,6 +47,16 @@ _TAKE_CALL: Final = """
         {lock}
     )
     RETURNING id, listener, event_id, endpoint_count
+"""
+# This finds nothing if the event has been erased or pruned, or if it has been withdrawn and is not delayed.
+_READ_EVENT: Final = """
+    SELECT type, tenant_id, identity_id, subject, environment, outbox_alias, outbox_id
+    FROM webhooks_app_event
+    WHERE public_id = %(event)s
+        AND erased_at IS NULL
+        AND outbox_alias IS NOT NULL
+        AND outbox_id IS NOT NULL
+        AND (cancelled_at IS NULL OR deliver_at IS NOT NULL)
 """
 
 
@@ -181,43 +191,40 @@ def take_calls(alias: str, stopping: Callable[[], bool] = lambda: False) -> Iter
     after = 0
     scanned_count = 0
     while _listeners and not stopping():
-        key, call = run_transaction(alias, partial(_take_call, after=after))
+        key, calls = run_transaction(alias, partial(_take_call, after=after), batched=True)
         if key is None and not after:
             return
         scanned_count += 1
         after = key if key is not None and scanned_count % CALLS_PER_SCAN else 0
-        if call is not None:
-            yield call
+        yield from calls
 
 
-def _take_call(tx: Tx, *, after: int) -> tuple[int | None, Call | None]:
-    """Delete the next row, if there is one. Return its key, and its call unless the event rules that out."""
+def _take_call(tx: Tx, *, after: int) -> tuple[int | None, Iterable[Call]]:
+    """Delete the next row, if there is one. Return its key, and its call unless the event rules that out.
+
+    The call is built when it is iterated over, so that the query for its event is sent with the commit.
+    """
     listeners = {listener.name: listener for listener in _listeners}
     statement = _TAKE_CALL.format(lock=replace(tx, skip_locked=True).lock_clause)
     rows = list(tx.query(statement, {"after": after, "names": list(listeners)}))
     if not rows:
-        return None, None
+        return None, ()
     [(key, name, event_id, endpoint_count)] = rows
-    event = _load_event(tx.alias, event_id, endpoint_count)
-    return key, None if event is None else Call(listeners[name], event)
+    events = tx.query(_READ_EVENT, {"event": event_id})
+    return key, (Call(listeners[name], _build_event(event_id, endpoint_count, row)) for row in events)
 
 
-def _load_event(alias: str, event_id: str, endpoint_count: int) -> FannedOut | None:
-    """Return the argument for a listener, or None if the event has been withdrawn, erased or pruned."""
-    event = Event.objects.using(alias).filter(public_id=event_id, erased_at=None).first()
-    if event is None or event.outbox_alias is None or event.outbox_id is None:
-        return None
-    if event.cancelled_at and not event.deliver_at:
-        return None
+def _build_event(event_id: str, endpoint_count: int, row: Sequence[Any]) -> FannedOut:
+    event_type, tenant_id, identity_id, subject, environment, outbox_alias, outbox_id = row
     return FannedOut(
         event_id=event_id,
-        type=event.type,
-        tenant_id=event.tenant_id,
-        identity_id=event.identity_id,
-        subject=event.subject,
-        environment=event.environment,
+        type=event_type,
+        tenant_id=tenant_id,
+        identity_id=identity_id,
+        subject=subject,
+        environment=environment,
         webhooks=endpoint_count,
-        _outbox_location=(event.outbox_alias, event.outbox_id),
+        _outbox_location=(outbox_alias, outbox_id),
     )
 
 

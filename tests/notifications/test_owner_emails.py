@@ -131,6 +131,27 @@ def test_failure_after_a_passing_test_is_reported_again(endpoint, send, subjects
     assert subjects_after(hours=1) == []
 
 
+def test_passing_test_amid_failures_does_not_repeat_the_email(
+    endpoint, send, subjects_after, receiver, clock
+):
+    send(endpoint, 500)
+    assert subjects_after(minutes=16) == ["Endpoint is failing: Orders"]
+    clock.advance(seconds=1)
+    receiver.always(endpoint, reply(200))
+    assert not endpoints.test(endpoint).error
+    send(endpoint, 500)
+    assert subjects_after(minutes=20) == []
+
+
+def test_passing_test_of_a_disabled_endpoint_sends_nothing(endpoint, send, subjects_after, receiver, clock):
+    send(endpoint, 410)
+    assert len(subjects_after(minutes=1)) == 1
+    clock.advance(seconds=1)
+    receiver.always(endpoint, reply(200))
+    assert not endpoints.test(endpoint).error
+    assert subjects_after(minutes=1) == subjects_after(minutes=20) == []
+
+
 def test_frequent_tests_do_not_repeat_a_warning(endpoint, send, subjects_after, receiver, clock):
     send(endpoint, 500, count=60)
     assert subjects_after(hours=13) == ["Endpoint will be disabled: Orders"]

@@ -12,6 +12,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.once]
 
 QUIET_WEEKEND = Cell(20, "sparse", "dead_hosts")
 KNOWN_FAULTS = [Cell(3, "busy", "workers"), Cell(3, "busy", "workers_new"), Cell(20, "busy", "gradual")]
+# Too few customers fail to show an outage, and a test passes between their failures.
+UNRECOGNIZED_OUTAGE = Cell(3, "few_busy", "workers")
 SAMPLE_SIZE = 4
 
 
@@ -19,7 +21,9 @@ SAMPLE_SIZE = 4
 def outcomes():
     sample = Random(0).sample([cell for cell in CELLS if cell.customers < 200], SAMPLE_SIZE)
     return GRID.run_cells(
-        CELLS if os.environ.get("GRID") == "full" else [*sample, *KNOWN_FAULTS, QUIET_WEEKEND]
+        CELLS
+        if os.environ.get("GRID") == "full"
+        else [*sample, *KNOWN_FAULTS, QUIET_WEEKEND, UNRECOGNIZED_OUTAGE]
     )
 
 

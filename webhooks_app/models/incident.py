@@ -17,6 +17,7 @@ class Incident(models.Model):
     # The `core.monitoring.incidents.Stage` that the latest email reported. It is empty if no email has been
     # sent.
     notified_stage = models.CharField(max_length=16, default="")
+    # This is also null if the endpoint has since been idle after a passing test, so the stages start again.
     notified_at = models.DateTimeField(null=True)
     # The stage whose email could not be sent, and the time of the first failure to send it.
     unsent_stage = models.CharField(max_length=16, null=True)

@@ -99,6 +99,8 @@ def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime, outage: Out
     """If an email is due for an endpoint, store its incident and send the email. Otherwise return False."""
     state = endpoint.state
     stored_incident: Incident | None = getattr(endpoint, "incident", None)
+    if stored_incident and state.has_passed_test and not DISABLED.is_met(endpoint):
+        _restart_stages(alias, stored_incident)
     idle_since = _get_latest(state.polled_at, state.last_success_at) if NOT_POLLED.is_met(endpoint) else None
     started_at = state.first_failure_at or state.disabled_at or idle_since or now
     incident = stored_incident or Incident(endpoint=endpoint, started_at=started_at)
@@ -111,6 +113,13 @@ def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime, outage: Out
         Incident.objects.using(alias).bulk_create([incident], ignore_conflicts=True)
     _claim_and_send(alias, endpoint.pk, outage)
     return True
+
+
+def _restart_stages(alias: str, incident: Incident) -> None:
+    """Let the next failure be reported, because a passing test does not end the incident."""
+    if incident.notified_at:
+        rows = Incident.objects.using(alias).filter(pk=incident.pk, notified_at=incident.notified_at)
+        rows.update(notified_at=None)
 
 
 def _claim_and_send(alias: str, endpoint_id: int, outage: OutagePeriod | None) -> None:
@@ -184,7 +193,6 @@ def _find_due_stage(
         if is_working
         else None,
         is_not_polled=_is_not_polled(endpoint, now, outage),
-        tested_at=state.tested_at if is_failing else None,
     )
     return get_due_stage(
         condition,

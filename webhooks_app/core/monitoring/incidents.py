@@ -42,8 +42,6 @@ class EndpointCondition:
     working_at: datetime | None
     # Whether this is a pull endpoint that no consumer polls.
     is_not_polled: bool = False
-    # The time of the latest successful test.
-    tested_at: datetime | None = None
 
 
 def get_due_stage(
@@ -77,9 +75,6 @@ def get_due_stage(
         return None
     # The stages start again if the owner enables the endpoint without fixing it.
     if notified_at is None or (notified_stage in (Stage.DISABLED, Stage.NOT_POLLED) and since > notified_at):
-        return stage
-    # A passing test does not end the incident, but the owner must learn if the failures then continue.
-    if condition.tested_at and condition.tested_at > notified_at and now - since >= FAILING_DELAY:
         return stage
     order = list(Stage)
     return stage if order.index(stage) > order.index(Stage(notified_stage)) else None

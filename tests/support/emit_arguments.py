@@ -52,7 +52,9 @@ def list_pairs(pairs):
 
 
 TEXTS = st.text("aZ7é\"'\\<{%", min_size=1, max_size=4) | st.just("NULL")
-NUMBERS_AND_UUIDS = in_forms(st.integers(), NUMBER_FORMS) | st.uuids().map(lambda value: (value, str(value)))
+# A longer number would exceed the length of an ID.
+NUMBERS = st.integers(-(2**128), 2**128)
+NUMBERS_AND_UUIDS = in_forms(NUMBERS, NUMBER_FORMS) | st.uuids().map(lambda value: (value, str(value)))
 IDS = in_forms(TEXTS, [*TEXT_FORMS, as_lazy_object]) | NUMBERS_AND_UUIDS
 ARGUMENTS = st.fixed_dictionaries(
     {

@@ -226,7 +226,12 @@ def test_errors_and_repr_omit_values() -> None:
     assert "hunter2" not in repr(check_custom_headers([header("X", "hunter2", secret=True)]))
 
 
-@given(st.lists(st.fixed_dictionaries({"name": st.text(), "value": st.text()}), max_size=3))
+# Arbitrary text is hardly ever accepted, so these have at most one arbitrary character.
+TOKENS = st.text("aZ7-", max_size=3)
+NEARLY_VALID = st.tuples(TOKENS, st.just("x") | st.characters(), TOKENS).map("".join)
+
+
+@given(st.lists(st.fixed_dictionaries({"name": NEARLY_VALID, "value": NEARLY_VALID}), max_size=3))
 def test_accepted_header_is_one_safe_line(headers: list[dict[str, str]]) -> None:
     try:
         checked = check_custom_headers(headers)

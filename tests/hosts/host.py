@@ -163,8 +163,8 @@ class Host:
         """Return what the servers have logged since the previous call."""
         return "".join(log.read() for log in self._logs)
 
-    def wait_for(self, condition: Callable[[], object]) -> None:
-        wait_until(lambda: bool(condition()) or not self.worker.running, seconds=TIMEOUT, every=0.2)
+    def wait_for(self, condition: Callable[[], object], *, seconds: float = TIMEOUT) -> None:
+        wait_until(lambda: bool(condition()) or not self.worker.running, seconds=seconds, every=0.2)
         assert condition(), self.logs()
 
     def list_events(self, path: str, secret: str) -> list[dict[str, Any]]:

@@ -284,8 +284,9 @@ def test_events_are_retried_after_the_receiver_returns(project: NewProject, serv
     project.wait_for(lambda: int(project.shell(count_attempts)) >= 3)
     receiver.start()
 
-    project.wait_for(lambda: receiver.log.read_text().count("204 Signature verified") == 3)
-    # On a busy machine, the first retries can fail too, because the receiver is still starting.
+    # On a busy machine, the first retries can fail too, because the receiver is still starting. The next ones
+    # follow two minutes later.
+    project.wait_for(lambda: receiver.log.read_text().count("204 Signature verified") == 3, seconds=300)
     project.wait_for(lambda: project.shell(count_attempts.replace("'60'", "'60', http_status=204")) == "3")
 
 

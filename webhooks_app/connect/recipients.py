@@ -6,6 +6,7 @@ the committed row.
 """
 
 import dis
+from annotationlib import Format
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
@@ -42,7 +43,7 @@ def _ignores_row(function: Callable[[Any], Any]) -> bool:
         body = unwrap(type(body).__call__)
     if not (isfunction(body) or ismethod(body)):
         return False
-    parameter = next(iter(signature(function).parameters), None)
+    parameter = next(iter(signature(function, annotation_format=Format.FORWARDREF).parameters), None)
     operands = [
         instruction.argval
         for instruction in dis.get_instructions(body)

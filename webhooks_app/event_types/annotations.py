@@ -5,6 +5,8 @@ import dataclasses
 import enum
 import types
 import typing
+from annotationlib import Format, ForwardRef
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final
@@ -43,10 +45,15 @@ _COLLECTIONS: Final = (
 def build_dataclass_schema(source: Any) -> Schema:
     """Return the schema of a dataclass. Raise ConfigurationError if a field's type is unsupported."""
     builder = _Builder(source)
-    root = builder.define(source)
-    # `define()` appends to `pending` when it finds further classes, so this loop also covers those.
-    for name, annotation in builder.pending:
-        builder.definitions[name] = builder.define(annotation, name)
+    try:
+        root = builder.define(source)
+        # `define()` appends to `pending` when it finds further classes, so this loop also covers those.
+        for name, annotation in builder.pending:
+            builder.definitions[name] = builder.define(annotation, name)
+    except NameError as error:
+        raise ConfigurationError(
+            f"cannot resolve an annotation of {builder.current_class_name}: {error}"
+        ) from None
     return with_definitions(root, builder.definitions)
 
 
@@ -98,15 +105,11 @@ class _Builder:
 
     def _get_hints(self, source: Any) -> dict[str, Any]:
         self.classes[source.__name__] = source
-        try:
-            try:
-                return typing.get_type_hints(source, include_extras=True)
-            except NameError:
-                return typing.get_type_hints(source, localns=self.classes, include_extras=True)
-        except NameError as error:
-            raise ConfigurationError(
-                f"cannot resolve an annotation of {self.current_class_name}: {error}"
-            ) from None
+        for names in (None, self.classes):
+            with suppress(NameError):
+                return typing.get_type_hints(source, localns=names, include_extras=True)
+        # An unknown name is an error only if the schema needs it. That of a `ClassVar`, for example, is not.
+        return typing.get_type_hints(source, include_extras=True, format=Format.FORWARDREF)
 
     def convert(self, annotation: Any) -> Schema:
         """Return the schema of an annotation."""
@@ -117,12 +120,13 @@ class _Builder:
         if origin in (typing.Union, types.UnionType):
             return {"anyOf": [self.convert(argument) for argument in arguments]}
         if origin is typing.Literal or isinstance(origin, enum.EnumMeta):
-            is_flag = isinstance(origin, type) and issubclass(origin, enum.Flag)
-            return (
-                {"type": "integer"}
-                if is_flag
-                else {"enum": to_serialized_value(list(arguments or annotation))}
-            )
+            if isinstance(origin, type) and issubclass(origin, enum.Flag):
+                return {"type": "integer"}
+            values = [
+                value.evaluate() if isinstance(value, ForwardRef) else value
+                for value in arguments or annotation
+            ]
+            return {"enum": to_serialized_value(values)}
         # These attributes identify a dataclass, a TypedDict, a named tuple, a pydantic model and a type
         # alias.
         markers = ("__dataclass_fields__", "__required_keys__", "_fields", "model_json_schema", "__value__")
@@ -136,6 +140,8 @@ class _Builder:
 
     def _unwrap(self, annotation: Any) -> Any:
         """Substitute type arguments and remove wrappers such as Annotated and NewType."""
+        if isinstance(annotation, ForwardRef):
+            annotation = annotation.evaluate()  # This raises the NameError that names what is missing.
         if isinstance(annotation, typing.TypeVar):
             annotation = self.type_arguments.get(annotation, Any)
         elif typing.get_origin(annotation) and (parameters := getattr(annotation, "__parameters__", ())):

@@ -8,9 +8,12 @@ where the type is unknown.
 # mypy: disable-error-code="no-untyped-call"
 import json
 import re
+from annotationlib import Format, ForwardRef
 from datetime import datetime, timedelta
 from decimal import Decimal
-from typing import Any, Final, get_args, get_origin
+from functools import partial
+from inspect import getdoc
+from typing import Any, Final, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 from django.core.validators import RegexValidator
@@ -21,7 +24,7 @@ from drf_spectacular.openapi import AutoSchema
 from drf_spectacular.plumbing import (
     ComponentRegistry,
     UnableToProceedError,
-    get_type_hints,
+    append_meta,
     is_field,
     is_serializer,
     resolve_type_hint,
@@ -61,7 +64,7 @@ def build_serializer_schema(
         root = definitions.pop(root_reference.removeprefix(_COMPONENTS_PREFIX))
 
     def convert(node: Any) -> Any:
-        if not isinstance(node, dict):
+        if not isinstance(node, dict | frozendict):
             return node
         result = _to_json_schema(map_subschemas(node, convert))
         if reference := result.get("$ref"):
@@ -124,6 +127,8 @@ class _OutputSchema(AutoSchema):
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
         if getattr(field, "write_only", False) and not self.include_write_only:
             return None
+        if is_field(field) and isinstance(declared := get_override(field, "field"), frozendict):
+            return append_meta(dict(declared), self._get_serializer_field_meta(field, direction))
         if not is_field(field) or _has_declared_schema(field):
             return super()._map_serializer_field(field, direction, bypass_extensions)
         if (corrected := _get_corrected_schema(field)) is not None:
@@ -139,15 +144,26 @@ class _OutputSchema(AutoSchema):
         return schema
 
     def _map_response_type_hint(self, method: Any) -> Any:
-        if get_override(method, "field"):
-            return super()._map_response_type_hint(method)
+        if declared := get_override(method, "field"):
+            return (
+                dict(declared)
+                if isinstance(declared, frozendict)
+                else super()._map_response_type_hint(method)
+            )
+        function = method.func if isinstance(method, partial) else method
         try:
-            hint = get_type_hints(method)["return"]
+            hint = _normalize_hint(get_type_hints(function, format=Format.FORWARDREF)["return"])
             if not (is_serializer(hint) or is_field(hint) or isinstance(hint, dict)):
                 resolve_type_hint(hint)
         except KeyError, NameError, UnableToProceedError:
             return {}
-        schema = super()._map_response_type_hint(method)
+
+        # drf-spectacular evaluates all annotations, so it gets a function that has only the return type.
+        def substitute() -> None: ...
+
+        substitute.__annotations__ = {"return": hint}
+        substitute.__doc__ = getdoc(function)
+        schema = super()._map_response_type_hint(substitute)
         if _contains_mixed_tuple(hint):
             schema = _without_tuple_item_types(schema)
         return _allow_decimal_strings(schema) if _contains_decimal(hint) else schema
@@ -163,6 +179,21 @@ class _OutputSchema(AutoSchema):
         ):
             for branch in schema.get("oneOf", [schema]):
                 branch.pop("pattern", None)
+
+
+def _normalize_hint(hint: Any) -> Any:
+    """Replace `frozendict`, which drf-spectacular does not know. Raise NameError for an unknown name."""
+    if isinstance(hint, ForwardRef):
+        raise NameError(hint.__forward_arg__)
+    if hint is frozendict:
+        return dict
+    origin = get_origin(hint)
+    arguments = tuple(map(_normalize_hint, get_args(hint)))
+    if origin is frozendict:
+        origin = dict
+    elif arguments == get_args(hint):
+        return hint
+    return origin[arguments]
 
 
 def _contains_mixed_tuple(hint: Any) -> bool:

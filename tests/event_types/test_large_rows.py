@@ -204,8 +204,13 @@ def convert(event_type, data, source, target):
     return {name: data[name] for name in ("id", "text") if name in data}
 
 
-def test_converted_event_names_its_omitted_fields(receiver, client, configure):
-    configure(PAYLOAD_CONVERTER=f"{__name__}.convert")
+def convert_to_frozendict(*arguments):
+    return frozendict(convert(*arguments))
+
+
+@pytest.mark.parametrize("converter", ["convert", "convert_to_frozendict"])
+def test_converted_event_names_its_omitted_fields(receiver, client, configure, converter):
+    configure(PAYLOAD_CONVERTER=f"{__name__}.{converter}")
     previous = {
         "properties": {"id": {}, "text": {}},
         "required": ["id", "text"],

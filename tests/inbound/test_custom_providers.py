@@ -254,6 +254,12 @@ def test_get_request_is_only_ever_a_verified_handshake(use):
     assert not InboundEvent.objects.exists()
 
 
+@pytest.mark.parametrize("mapping", [dict, frozendict])
+def test_handshake_can_respond_with_json(use, mapping):
+    use(handshake=lambda self, request, secret: mapping(challenge="1"))
+    assert post().json() == {"challenge": "1"}
+
+
 @pytest.mark.parametrize("handshake", [fail, lambda self, request, secret: 1])
 def test_failing_handshake_loses_no_event(use, caplog, handshake):
     use(handshake=handshake)

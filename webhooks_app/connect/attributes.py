@@ -187,6 +187,10 @@ def _freeze_attributes(instance: Model, values: Mapping[str, Any], *, is_related
                 for key, item in value.items() if isinstance(value, dict) else enumerate(value):
                     frozen[key] = freeze(item)
             return frozen
+        if kind in (frozendict, tuple) and len(value) <= remaining:  # Their items can change.
+            remaining -= len(value)
+            items = map(freeze, value if kind is tuple else value.values())
+            return kind(items if kind is tuple else zip(value, items, strict=True))
         if _refers_to(value, instance):
             frozen = copies[id(value)] = object.__new__(kind)
             vars(frozen).update({name: freeze(item) for name, item in vars(value).items()})

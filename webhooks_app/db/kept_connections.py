@@ -64,7 +64,7 @@ class KeptConnections:
 def _follow_pool_settings(connection: Any) -> None:
     """Keep a connection for as long as the project's pool would, which a supervised thread bypasses."""
     pool = connections.settings[connection.alias]["OPTIONS"].get("pool")
-    options = pool if isinstance(pool, dict) else {}
+    options = pool if isinstance(pool, dict | frozendict) else {}
     # Only a new connection is certain to be as clean as the pool's `reset` function would leave it.
     if pool and connection.vendor == "postgresql" and not options.get("reset"):
         connection.settings_dict["CONN_MAX_AGE"] = options.get("max_lifetime", _POOL_LIFETIME_SECONDS)

@@ -115,8 +115,8 @@ def _convert_event(
             data = loads_exact(event.data)
             omitted = read_omitted_paths(data)
             data = import_string(converter)(event.type, data, source_version, target_version)
-            if omitted and isinstance(data, dict):
-                data.setdefault(OMITTED, omitted)  # A converter that builds a new object can overlook it.
+            if omitted and isinstance(data, dict | frozendict) and OMITTED not in data:
+                data = {**data, OMITTED: omitted}  # A converter that builds a new object can overlook it.
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data, but it returned None.")
             converted = encode(data)

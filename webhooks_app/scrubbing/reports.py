@@ -163,7 +163,7 @@ def _map_strings(value: Any, mask: Callable[[str], str]) -> Any:
         return mask(value)
     if isinstance(value, HttpRequest):  # The attributes of log records are not serialized yet.
         return mask(repr(value))
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return {key: FILTERED if key == _PORTAL_COOKIE else _map_strings(value[key], mask) for key in value}
     if isinstance(value, list):
         return [_map_strings(each, mask) for each in value]

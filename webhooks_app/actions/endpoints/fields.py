@@ -64,7 +64,7 @@ def clean_policy_overrides(value: Any, policy: str, stored: Mapping[str, Any]) -
     except InvalidValue as error:
         path = f"policy_overrides/{error.path}" if error.path else "policy_overrides"
         raise InvalidValue(path, error.message) from None
-    return dict(overrides)
+    return {name: dict(item) if isinstance(item, Mapping) else item for name, item in overrides.items()}
 
 
 def clean_ordering(value: object) -> str:

@@ -10,6 +10,8 @@ from decimal import Decimal, InvalidOperation
 from hashlib import sha256
 from typing import Any, Final
 
+from .structures import OBJECT_TYPES
+
 _NEGATIVE_ZERO: Final = re.compile(r"-0\s*(?:[,\]}]|\Z)")
 _MARKER: Final = "<exact number>"
 
@@ -92,7 +94,7 @@ class ExactEncoder(json.JSONEncoder):
         return True
 
     def _mark_numbers(self, value: Any, marker: str, marked: list[ExactNumber]) -> Any:
-        if isinstance(value, dict):
+        if isinstance(value, OBJECT_TYPES):
             return {key: self._mark_numbers(item, marker, marked) for key, item in value.items()}
         if isinstance(value, list | tuple):
             return [self._mark_numbers(item, marker, marked) for item in value]

@@ -7,7 +7,7 @@ traversed again to locate the error. That search is bounded because the input is
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from math import isfinite
@@ -16,7 +16,7 @@ from typing import Any, Final
 from ..text.untrusted import sanitize_name
 from ..validation import InvalidValue
 from .numbers import ExactEncoder, ExactNumber, NumberParser
-from .structures import is_enum_key, is_structure, to_builtins
+from .structures import OBJECT_TYPES, is_enum_key, is_structure, to_builtins
 
 MAX_DEPTH: Final = 100
 Default = Callable[[Any], str | int | float | bool | None]
@@ -34,7 +34,7 @@ _TOO_DEEP: Final = f"is nested deeper than {MAX_DEPTH} levels"
 _NON_STRING_KEYS: Final = "has keys that are not strings"
 _EXACT_NUMBERS: Final = "has numbers that must keep their digits"
 
-_CONTAINERS: Final = (dict, list, tuple)
+_CONTAINERS: Final = (*OBJECT_TYPES, list, tuple)
 _INSPECTED_TYPES: Final = (*_CONTAINERS, ExactNumber)
 _SCALARS: Final = (str, int, float, type(None))
 # Looking up the exact type is faster than an isinstance() check that fails.
@@ -190,7 +190,7 @@ def _inspect(value: object, max_depth: int) -> str | None:
         max_depth -= 1
         children = []
         for node in level:
-            if isinstance(node, dict):
+            if isinstance(node, OBJECT_TYPES):
                 try:
                     "".join(node)  # This is the fastest check that every key is a string.
                 except TypeError:
@@ -244,9 +244,9 @@ class _ErrorLocator:
         self._ancestor_ids.remove(id(value))
 
     def _visit_children(self, value: Any) -> None:
-        if isinstance(value, dict):
+        if isinstance(value, OBJECT_TYPES):
             _check_keys(value, self._path)
-        for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+        for key, child in value.items() if isinstance(value, OBJECT_TYPES) else enumerate(value):
             if not _is_common_scalar(child):
                 self._path.append(key)
                 self.visit(child)
@@ -275,7 +275,7 @@ def _is_common_scalar(value: object) -> bool:
     return value is None
 
 
-def _check_keys(value: dict[Any, Any], path: Sequence[object]) -> None:
+def _check_keys(value: Mapping[Any, Any], path: Sequence[object]) -> None:
     seen_keys = set()
     for key in value:
         text = _format_key(key)

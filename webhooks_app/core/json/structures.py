@@ -2,9 +2,12 @@
 
 from dataclasses import fields, is_dataclass
 from enum import Enum
-from typing import Any, TypeGuard
+from typing import Any, Final, TypeGuard
 
 from ..validation import InvalidValue
+
+# The types that `json` writes as objects. `frozendict` is not a subclass of `dict`.
+OBJECT_TYPES: Final = (dict, frozendict)
 
 
 def is_structure(value: object) -> bool:
@@ -13,7 +16,9 @@ def is_structure(value: object) -> bool:
 
 
 def to_builtins(value: Any) -> Any:
-    """Return a copy of `value` with all structures converted. Other values are left as they are.
+    """Return a copy of `value` in which all structures and containers are plain dicts, lists and scalars.
+
+    Other values are left as they are.
 
     Raises:
         RecursionError: The value contains itself or is nested too deeply.
@@ -21,7 +26,7 @@ def to_builtins(value: Any) -> Any:
     """
     if isinstance(value, Enum):
         return to_builtins(value.value)
-    if isinstance(value, dict):
+    if isinstance(value, OBJECT_TYPES):
         converted = {_convert_key(key): to_builtins(item) for key, item in value.items()}
         if len(converted) < len(value):
             raise InvalidValue("", "contains an enum key whose value equals another key")

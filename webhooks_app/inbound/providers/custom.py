@@ -107,7 +107,7 @@ class _Adapter:
     def shake_hands(self, secret: str, request: InboundRequest) -> Handshake | None:
         try:
             result = self._provider.handshake(_build_request(request), secret)
-            if isinstance(result, dict):
+            if isinstance(result, dict | frozendict):
                 return Handshake(json.dumps(result).encode(), "application/json")
             return None if result is None else Handshake(str.encode(result), "text/plain; charset=utf-8")
         except Exception as error:

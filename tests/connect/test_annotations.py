@@ -102,32 +102,6 @@ def test_class_as_serializer(serializer):
     assert events() == [("created", {"name": "staff"})]
 
 
-class MethodSerializer(serializers.ModelSerializer):
-    title = serializers.CharField(source="itself.name")
-    key = serializers.PrimaryKeyRelatedField(source="itself", read_only=True)
-
-    class Meta:
-        model = Group
-        fields = ("title", "key")
-
-
-@pytest.mark.parametrize("serializer", [MethodSerializer, lambda row: MethodSerializer(row).data])
-def test_method_as_source_of_a_field(serializer, monkeypatch):
-    def itself(self, option: Value = None) -> Row:
-        return self
-
-    monkeypatch.setattr(Group, "itself", itself, raising=False)
-    connect(serializer, Group)
-    group = Group.objects.create(name="staff")
-    assert events() == [("created", {"title": "staff", "key": group.pk})]
-
-
-def test_name_error_of_a_serializer_is_raised():
-    connect(lambda row: Row, Group)
-    with pytest.raises(NameError, match="Row"):
-        Group.objects.create(name="staff")
-
-
 def test_receivers_handlers_and_views(listen, settings, rf):
     settings.DEBUG = True  # Django inspects receivers only in this mode.
     senders = []

@@ -121,7 +121,7 @@ def test_password_is_removed(frozen):
 @pytest.mark.parametrize("sequence", [list, tuple])
 def test_sequence_of_structures_has_their_personal_fields(sequence):
     event_type("box", schema=Box, personal=["value"])
-    emit("boxes", sequence([Box("ann@example.com")]), tenant="acme")
+    emit("shipment.packed", sequence([Box("ann@example.com")]), tenant="acme")
     assert ["value"] in json.loads(OutboxEntry.objects.get().attributes or "{}").values()
 
 

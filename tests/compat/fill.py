@@ -108,6 +108,17 @@ def fill_sources(api: Api) -> None:
     assert has_read()
 
 
+def fill_listener_calls() -> None:
+    """Store a call that no worker has made. Only fan-out does that, so the outbox must be empty."""
+    from webhooks_app.models import ListenerCall
+    from webhooks_app.pipeline.fan_out.batch import fan_out_batch
+
+    with transaction.atomic():
+        webhooks_app.emit("call.waiting", {"name": "stored"}, tenant="listened")
+    fan_out_batch("default", "default")
+    assert ListenerCall.objects.count() == 1
+
+
 def fill_outbox() -> None:
     """Store the work that no worker has seen."""
     # The filter and the channel must exclude these events.
@@ -155,6 +166,7 @@ def fill(receiver: Any) -> dict[str, Any]:
     # Each endpoint gets a delivery that was never attempted, and an event that is still in the outbox.
     project.emit(*project.endpoints)
     inline.fan_out()
+    fill_listener_calls()
     project.emit(*project.endpoints)
     fill_outbox()
     return {

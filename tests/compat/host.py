@@ -1,12 +1,14 @@
-"""The code that the test project adds to the app: inbound handlers and a topic source."""
+"""The code that the test project adds to the app: inbound handlers, a listener and a topic source."""
 
 import hmac
 import os
 import time
 
 from django.conf import settings
+from django.db import transaction
 from django.test import Client
 
+from webhooks_app import emit, on_event
 from webhooks_app.destinations import Broker
 from webhooks_app.inbound import webhook_handler
 from webhooks_app.topics import Record, Source, TopicError
@@ -37,6 +39,12 @@ def handle_push(webhook):
 @webhook_handler("github", "release")
 def fail_once(webhook):
     assert webhook.attempt > 1
+
+
+@on_event("call.waiting")
+def record_call(event):
+    with transaction.atomic():
+        emit("call.made", event.data(), tenant="listened")
 
 
 class NumbersBroker(Broker):

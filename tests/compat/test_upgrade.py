@@ -41,6 +41,9 @@ since_0_8 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.8.0/sqlite")
 since_0_9 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.9.0/sqlite") :], indirect=True)
 since_0_10 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.10.0/sqlite") :], indirect=True)
 since_0_14 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.14.0/sqlite") :], indirect=True)
+since_0_15 = pytest.mark.parametrize(
+    "upgrade", [case for case in CASES[CASES.index("0.15.0/sqlite") :] if "0.14.0" not in case], indirect=True
+)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -120,6 +123,7 @@ def has_work(tables):
         or any(
             row["state"] == "pending" and row["error"] != "handler_missing" for row in tables["inboundevent"]
         )
+        or bool(tables.get("listenercall"))
         or any(row["events"] < 4 for row in tables["topicsubscription"])
     )
 
@@ -414,8 +418,9 @@ def test_inbound_event_still_waits_for_a_worker_that_has_its_handler(upgrade):
 @since_0_14
 def test_stall_ends_when_the_subscription_reads_again(upgrade):
     def read_stall(tables):
+        [subscription] = tables["topicsubscription"]
         has_row = any(row["name"].startswith("unread:") for row in tables["pipelinelock"])
-        return tables["topicsubscription"][0]["error"], has_row
+        return subscription["error"], has_row or bool(subscription.get("unread_since"))
 
     assert read_stall(upgrade.before) == ("stalled", True)
     assert read_stall(upgrade.final) == ("", False)
@@ -425,3 +430,17 @@ def test_stall_ends_when_the_subscription_reads_again(upgrade):
 def test_portal_links_and_sessions_last_as_long_as_their_creators_access(upgrade):
     creators = ["key", "staff", "python", "personal"]
     assert upgrade.used_links == {"opened": creators, "sessions": creators, "remaining": ["python"]}
+
+
+@since_0_15
+def test_waiting_listener_call_is_made_once(upgrade):
+    assert len(upgrade.before["listenercall"]) == 1
+    assert not upgrade.final["listenercall"]
+    assert [row["type"] for row in upgrade.final["outboxentry"]].count("call.made") == 1
+
+
+@since_0_15
+def test_records_of_handlers_and_accounts_are_in_the_dump(upgrade):
+    """`test_migrations_keep_every_stored_value` compares them."""
+    assert upgrade.before["handlerrun"]
+    assert upgrade.before["inboundaccount"]

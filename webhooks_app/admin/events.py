@@ -23,6 +23,7 @@ from ..actions.deliveries.filtering import PayloadsUnavailable
 from ..actions.deliveries.outbox_events import search_outboxes
 from ..actions.python_caller import SYSTEM_ACTOR
 from ..actions.retention.erase_outbox import release_entries
+from ..core.compression import UndecodableError, decode_body
 from ..core.text.readable import make_readable
 from ..core.text.trimming import trim
 from ..db import transactions
@@ -400,7 +401,10 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
     @admin.display(description="body")
     def body_display(self, entry: OutboxEntry) -> str:
         """Return the body, indented."""
-        return display.render_exact_body(entry.body)
+        try:
+            return display.render_exact_body(decode_body(entry.body))
+        except UndecodableError as error:
+            return f"The body cannot be decoded, because {error}."
 
     @admin.action(description="Retry fan-out of quarantined entries", permissions=["manage"])
     def release_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:

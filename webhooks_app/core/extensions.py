@@ -10,6 +10,8 @@ from .text.texts import Text, translatable
 
 # The code for an event whose schema version is newer than the sending process's.
 UNKNOWN_VERSION: Final = "unknown_version"
+# The code for an event whose stored body the sending process cannot decode.
+UNDECODABLE_BODY: Final = "undecodable_body"
 # The explanation for each code of an `ExtensionError`.
 RENDER_ERRORS: Final[Mapping[str, Text]] = {
     "body_format": translatable("The endpoint's body format failed on our side, so the event was not sent."),
@@ -20,6 +22,7 @@ RENDER_ERRORS: Final[Mapping[str, Text]] = {
     UNKNOWN_VERSION: translatable(
         "The event's payload version was not yet deployed on our side, so the event was not sent."
     ),
+    UNDECODABLE_BODY: translatable("The stored event could not be read on our side, so it was not sent."),
 }
 
 
@@ -46,7 +49,8 @@ NO_ENDPOINT: Final = EndpointInfo()
 class ExtensionError(ValueError):
     """A signature scheme, body format or payload converter raised an error or is no longer configured.
 
-    `code` names the extension point, or is `UNKNOWN_VERSION`. It is recorded as the attempt's detail.
+    `code` names the extension point, or is `UNKNOWN_VERSION` or `UNDECODABLE_BODY`. It is recorded as the
+    attempt's detail.
     """
 
     def __init__(self, code: str) -> None:

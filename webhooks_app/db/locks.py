@@ -16,6 +16,9 @@ from .transactions import Deferred, Tx
 # The lock for the periodic sweep. The row's `value` is the Unix time of the last sweep. "tick" is the stored
 # name.
 SWEEP_LOCK = "tick"
+# The row whose `value` is the Unix time of the last sweep by a worker that can read compressed bodies. If it
+# is behind the sweep's own row, a worker that would send them as they are stored is running.
+DECODING_SWEEP = "tick:decoding"
 # The row whose `value` is the Unix time at which a worker last started to handle an inbound event.
 INBOUND_PROGRESS = "inbound"
 # The prefix of a row for each inbound handler. `value` is the Unix time at which a busy worker last had it.
@@ -107,6 +110,18 @@ def set_lock_value(tx: Tx, name: str, value: int) -> None:
     tx.execute(
         "UPDATE webhooks_app_pipelinelock SET value = %(value)s WHERE name = %(name)s",
         {"value": value, "name": name},
+    )
+
+
+def record_sweep(tx: Tx, now: datetime) -> None:
+    """Store the time of the periodic sweep, whose lock this transaction holds."""
+    tx.execute(
+        f"""
+        INSERT INTO webhooks_app_pipelinelock (name, value)
+        VALUES ('{SWEEP_LOCK}', %(time)s), ('{DECODING_SWEEP}', %(time)s)
+        ON CONFLICT (name) DO UPDATE SET value = excluded.value
+        """,
+        {"time": int(now.timestamp())},
     )
 
 

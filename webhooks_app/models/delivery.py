@@ -9,6 +9,7 @@ from django.db.models import Q
 from ..core.ids import delivery_id, format_id
 from ..core.json import stored_json
 from ..core.states import FAILED_STATES, UNDELIVERED_STATES, WITHDRAWAL_REASONS, State
+from .compressed import HeadersField
 from .endpoint import Endpoint
 from .event import Event
 from .tolerant_json import TolerantJsonModel
@@ -259,7 +260,7 @@ class Attempt(TolerantJsonModel):
     batch_id = models.UUIDField(null=True)
     batch_size = models.SmallIntegerField(null=True)
     batch_position = models.SmallIntegerField(null=True)
-    reply_headers = models.JSONField(default=list)
+    reply_headers = HeadersField(default=list)
     reply_body = models.BinaryField(default=b"")
     next_attempt_at = models.DateTimeField(null=True)
     created_at = models.DateTimeField()

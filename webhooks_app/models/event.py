@@ -12,6 +12,7 @@ from django.db.models import Func, Q, Value
 from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import IsNull
 
+from .compressed import BodyField
 from .out_of_order import IsOutOfOrder
 from .search_key import NumberSuffix, SearchKey
 from .utc_datetime import UTCDateTimeField
@@ -218,7 +219,7 @@ class OutboxEntry(models.Model):
     row_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
-    body = models.BinaryField()
+    body = BodyField()
     occurred_at = UTCDateTimeField()
     recorded_at = UTCDateTimeField(db_default=Now())
     expires_at = UTCDateTimeField(null=True)

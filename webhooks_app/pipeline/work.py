@@ -34,7 +34,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from ..core.batches import Membership
+from ..core.compression import is_plain
 from ..core.events.payload import Rules
+from ..core.extensions import UNDECODABLE_BODY, ExtensionError
 from ..core.formats import ENVELOPE, Content, Event, FormatOptions
 from ..core.ids import attempt_id, delivery_id
 from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
@@ -248,7 +250,7 @@ class Payload:
     """The event that a delivery sends.
 
     Attributes:
-        body: the stored bytes, or None if they were erased or pruned.
+        body: the envelope, or None if it was erased or pruned. It is the stored bytes if `is_undecodable`.
         retention_days: the retention period of the event's tenant, or None if it does not apply.
         partner_id: the tenant's partner when the event was fanned out.
         is_deferred: the body was dropped because its send group exceeds the memory limit.
@@ -277,6 +279,11 @@ class Payload:
     _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 
+    @property
+    def is_undecodable(self) -> bool:
+        """Whether the body is stored, but could not be decoded."""
+        return self.body is not None and not is_plain(self.body)
+
     def count_copies(self, options: FormatOptions) -> int:
         """Return how often the body can be in memory while it is sent: as stored, filtered and formatted."""
         return 1 if options is ENVELOPE and is_sent_as_stored(self.type, self.attributes) else 3
@@ -287,10 +294,13 @@ class Payload:
         The result is cached for the other endpoints of the lease.
 
         Raises:
+            ExtensionError: the body could not be decoded, or the project's format or converter failed.
             ValueError: the body has been removed or is not a valid envelope.
         """
         if self.body is None:
             raise ValueError("The event's body has been removed.")
+        if not is_plain(self.body):
+            raise ExtensionError(UNDECODABLE_BODY)
         if options is ENVELOPE and is_sent_as_stored(self.type, self.attributes):
             return Content(self.body)
         if options not in self._contents:

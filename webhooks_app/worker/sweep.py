@@ -11,7 +11,7 @@ from functools import partial
 
 from ..core.retries.health import count_due_warnings, get_next_warning_time
 from ..core.retries.policies import Policy
-from ..db.locks import SWEEP_LOCK, set_lock_value, try_lock
+from ..db.locks import SWEEP_LOCK, record_sweep, try_lock
 from ..db.transactions import Tx, run_transaction
 from ..models import EndpointState
 from ..pipeline.lease.claim import read_endpoints
@@ -62,7 +62,7 @@ def _sweep_endpoints(
     now = try_lock(tx, SWEEP_LOCK) if may_write() else None
     if now is None:
         return [], [], []
-    set_lock_value(tx, SWEEP_LOCK, int(now.timestamp()))
+    record_sweep(tx, now)
     follow_ups: list[Callable[[str], object]] = []
     if filter_unresolved_events(tx.alias).exists():
         follow_ups.append(resolve_partners)

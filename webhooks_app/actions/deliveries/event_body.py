@@ -4,6 +4,7 @@ from django.db import connections
 
 from ... import conf
 from ...core import formats
+from ...core.compression import is_plain
 from ...destinations.payload import redact_event
 from ...models import Event, OutboxEntry
 from ...pipeline.events.payloads import read_payloads
@@ -15,11 +16,14 @@ def load_body(actor: Actor, event: Event) -> bytes | None:
     """Return the event's body, or None if it has been removed. Only the platform gets redacted values.
 
     Raises:
-        PayloadsUnavailable: The event's outbox database or the TENANCY class is unavailable.
+        PayloadsUnavailable: The event's outbox database or the TENANCY class is unavailable, or the body
+            cannot be decoded.
     """
     stored = _load_from_outbox(event) if event.pk is None else _load_stored(event)
     if stored is None:
         return None
+    if not is_plain(stored.envelope):
+        raise PayloadsUnavailable("the event's stored payload cannot be decoded")
     is_complete = actor.scope == "platform" or not stored.envelope
     return (stored if is_complete else redact_event(event.type, stored)).envelope
 

@@ -37,7 +37,8 @@ def evaluate_filter(
 ) -> dict[int, bool | None]:
     """Return whether each event matches, by primary key. The value is None if the payload has been removed.
 
-    Raise PayloadsUnavailable if an outbox database or the TENANCY class is unavailable.
+    Raise PayloadsUnavailable if an outbox database or the TENANCY class is unavailable, or if a body cannot
+    be decoded.
     """
     results: dict[int, bool | None] = dict.fromkeys(event_pks)
     for pk, event in load_filter_inputs(alias, event_pks):
@@ -50,7 +51,7 @@ def load_filter_inputs(alias: str, event_pks: Sequence[int]) -> Iterator[tuple[i
     for start in range(0, len(event_pks), PAYLOADS_PER_QUERY):
         chunk = set(event_pks[start : start + PAYLOADS_PER_QUERY])
         payloads = read_payloads(alias, chunk, with_cancelled=True)
-        if len(payloads) < len(chunk):
+        if len(payloads) < len(chunk) or any(payload.is_undecodable for payload in payloads.values()):
             raise PayloadsUnavailable(
                 "the payloads that the endpoint's filter needs are temporarily unavailable",
                 fix="Retry the request later.",

@@ -231,13 +231,17 @@ class Dialect(ABC):
         """Return a statement that deletes entries and ends with its WHERE clause."""
         return self.bind("DELETE FROM webhooks_app_outboxentry WHERE id IN %(ids)s", {"ids": ids})
 
+    def envelope_size_sql(self, column: str) -> str:
+        """Return the expression for the size of the envelope in a column of stored bodies."""
+        return f"length({column})"
+
     def concat_sql(self, first: str, second: str) -> str:
         """Return the expression that joins two expressions as text."""
         return f"{first} || {second}"
 
     @abstractmethod
     def replace_first_sql(self, column: str, old: str, new: str) -> str:
-        """Return the expression for a UTF-8 binary column with its first `old` replaced by `new`.
+        """Return the expression for a binary column with its first `old` replaced by `new`.
 
         `old` and `new` are SQL text expressions, and the column must contain `old`.
         """

@@ -5,6 +5,7 @@ from datetime import datetime
 from json import dumps, loads
 from typing import Any
 
+from ...core.compression import BODY_VERSION, SAVING_BYTES
 from ...core.ids import stringify_id
 from .base import Dialect, Fragment, Row, Table, list_placeholders
 
@@ -185,6 +186,12 @@ class PostgreSQL(Dialect):
             columns = ", ".join(f"%s::{column_type} AS {name}" for name, column_type in types.items())
             return Fragment(f"(SELECT {columns}) AS v", rows[0])
         return _unnest(types, rows, "v")
+
+    def envelope_size_sql(self, column: str) -> str:
+        # Each mention of the column's content costs a TOAST lookup. The pattern gives NULL for a plain body.
+        start = f"encode(substring({column} FOR {1 + SAVING_BYTES}), 'hex')"
+        digits = f"substring({start} FROM '^{BODY_VERSION:02x}(.*)')"
+        return f"length({column}) + COALESCE(('x' || {digits})::bit({8 * SAVING_BYTES})::integer, 0)"
 
     def replace_first_sql(self, column: str, old: str, new: str) -> str:
         old, new = f"convert_to({old}, 'UTF8')", f"convert_to({new}, 'UTF8')"

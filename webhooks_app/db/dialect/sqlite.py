@@ -36,9 +36,10 @@ class SQLite(Dialect):
         return Fragment(f"(SELECT {names} FROM (VALUES {values.sql})) AS v", values.params)
 
     def replace_first_sql(self, column: str, old: str, new: str) -> str:
-        text = f"CAST({column} AS TEXT)"
-        start = f"instr({text}, {old})"
-        before, after = f"substr({text}, 1, {start} - 1)", f"substr({text}, {start} + length({old}))"
+        old = f"CAST({old} AS BLOB)"
+        start = f"instr({column}, {old})"
+        before = f"substr({column}, 1, {start} - 1)"
+        after = f"substr({column}, {start} + length({old}))"
         return f"CAST({before} || {new} || {after} AS BLOB)"
 
     def timestamp_text_sql(self, column: str) -> str:

@@ -14,6 +14,7 @@ from typing import Final
 from django.db.models import Max, QuerySet
 
 from ...conf import current
+from ...core.compression import decode_body
 from ...core.events.envelope import split_parts
 from ...db import transactions
 from ...exceptions import InvalidEvent
@@ -83,7 +84,7 @@ def store_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
 
 def store_job_of_entry(entry: OutboxEntry) -> None:
     """Store the job that an outbox entry describes. Call this in a transaction on the jobs' database."""
-    _, payload = split_parts(bytes(entry.body))
+    _, payload = split_parts(decode_body(entry.body))
     values = json.loads(str(entry.attributes))
     job, is_created = store_job(Job(payload=payload, **values))
     if job.params["type"] != values["params"]["type"]:  # `broadcast()` could not see the job.

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from django.utils import timezone
 
+from ...core.compression import decode_body
 from ...core.events.envelope import replace_id
 from ...core.ids import alternate_event_id
 from ...db.transactions import Tx, open_committed_cursor, open_cursor
@@ -149,7 +150,7 @@ def rename_collisions(tx: Tx, outbox_alias: str, entry_ids: Collection[int]) -> 
         entry = entries.filter(pk=entry_id).first()
         if entry is None or (new_id := _get_replacement_id(tx, outbox_alias, entry)) is None:
             continue
-        body = replace_id(bytes(entry.body), entry.event_id, new_id)
+        body = replace_id(decode_body(entry.body), entry.event_id, new_id)
         entries.filter(pk=entry_id).update(event_id=new_id, body=body)
         renamed[entry_id] = new_id
         logger.info(

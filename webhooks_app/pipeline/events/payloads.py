@@ -1,22 +1,29 @@
 """Load the payloads of events from the delivery database (the DATABASE setting) and the outbox databases."""
 
+import logging
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from django.db import DatabaseError, InterfaceError, connections
 from django.utils.connection import ConnectionDoesNotExist
 
+from ...core.compression import UndecodableError, decode_body
 from ...core.events.envelope import build_replay_envelope
 from ...db.batching import Result
 from ...db.rejected_writes import is_read_only
 from ...db.tenancy import resolve_retention_days
 from ...db.transactions import Tx, close_if_broken, fetch_rows, open_cursor
 from ...models.event import REPLAY_COPY_ALIAS
+from ...runtime.logs import LogLimiter
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..work import Payload
 
-# An event's body, or None if it has been removed, the `traceparent`, `tracestate` and `attributes` of its
-# outbox entry, and whether the entry is canceled.
+logger = logging.getLogger("webhooks_app.pipeline")
+
+_log_limiter = LogLimiter()
+
+# An event's stored body, or None if it has been removed, the `traceparent`, `tracestate` and `attributes` of
+# its outbox entry, and whether the entry is canceled.
 StoredBody = tuple[bytes | None, str | None, str | None, str | None, bool]
 Bodies = dict[int, StoredBody]
 
@@ -83,7 +90,8 @@ def read_payloads(
     """Return the payloads by event primary key, with one query plus one for each other outbox database.
 
     `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
-    a backup and the entry's primary key now belongs to another event.
+    a backup and the entry's primary key now belongs to another event. Check `is_undecodable` before you read
+    `body` directly.
 
     An event and its replay copies are omitted, and therefore retried later, if their outbox database is
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up. Canceled
@@ -132,10 +140,7 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
     originals = read_payloads(alias, {row.replay_of for row in copies}, with_cancelled=True)
     return {
         row.id: (
-            original.body
-            and build_replay_envelope(
-                original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
-            ),
+            _build_replay_body(row, original),
             original.traceparent,
             original.tracestate,
             original.attributes,
@@ -144,6 +149,14 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
         for row in copies
         if (original := originals.get(row.replay_of))
     }
+
+
+def _build_replay_body(copy: _PayloadRow, original: Payload) -> bytes | None:
+    if not original.body or original.is_undecodable:
+        return original.body
+    return build_replay_envelope(
+        original.body, original_id=original.event_id, id=copy.public_id, replay=copy.replay.encode()
+    )
 
 
 _READ_OUTBOX_BODIES = """
@@ -177,6 +190,11 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
 
 def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
     body, traceparent, tracestate, attributes, is_cancelled = stored
+    try:
+        body = body and decode_body(body)
+    except UndecodableError as error:
+        if _log_limiter.allow(str(error)):
+            logger.error("The stored body of event %s cannot be decoded, because %s.", row.public_id, error)
     return Payload(
         row.public_id,
         row.type,

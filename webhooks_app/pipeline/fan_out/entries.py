@@ -53,7 +53,7 @@ _COLUMNS = """
     {deliver} AS deliver_at,
     {cancelled} AS cancelled_at,
     row_key,
-    length(body) AS body_bytes,
+    {size} AS body_bytes,
     tracestate
 """
 # The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
@@ -117,6 +117,7 @@ def get_columns_sql(dialect: Dialect, *, same_database: bool) -> str:
         deliver=dialect.timestamp_text_sql("deliver_at"),
         cancelled=dialect.timestamp_text_sql("cancelled_at"),
         transaction=dialect.transaction_id_column,
+        size=dialect.envelope_size_sql("body"),
         partner=_PARTNER if same_database else "NULL",
         has_event=_HAS_EVENT if same_database else "TRUE",
     )

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from functools import cache
 from itertools import islice
 
+from ...core.compression import decode_body
 from ...core.formats import Event
 from ...db.transactions import Tx, open_cursor
 from ..events.filters import PAYLOADS_PER_QUERY, FilterInput
@@ -41,12 +42,17 @@ def _get_body_row_id(item: Item) -> int:
 
 
 def _read_bodies(tx: Tx, outbox_alias: str, keys: Iterator[int]) -> Iterator[FilterInput | None]:
-    """Yield the event for each key, or None if it has just been erased."""
+    """Yield the event for each key, or None if it has just been erased.
+
+    Raises:
+        UndecodableError: a filter cannot be applied, so the entry fails and is eventually quarantined.
+    """
     while chunk := list(islice(keys, PAYLOADS_PER_QUERY)):
         with nullcontext(tx) if outbox_alias in ("", tx.alias) else open_cursor(outbox_alias) as source:
             source.execute(_ENTRY_BODIES if outbox_alias else _OPERATIONAL_BODIES, {"ids": chunk})
             found = {
-                key: Event(bytes(body), attributes=attributes) for key, body, attributes in source.fetchall()
+                key: Event(decode_body(body), attributes=attributes)
+                for key, body, attributes in source.fetchall()
             }
         for key in chunk:
             yield FilterInput(found.pop(key)) if key in found else None

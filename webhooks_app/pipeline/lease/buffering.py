@@ -124,7 +124,7 @@ def _get_expiry(endpoint: EndpointSnapshot, delivery: ClaimedDelivery) -> float:
 
 # The size is unknown if a body is in another database, or is built from an original event.
 _READ_BODY_SIZES: Final = """
-    SELECT d.id, COALESCE(length(e.body), length(o.body), %(unknown_size)s)
+    SELECT d.id, COALESCE(length(e.body), {envelope_size}, %(unknown_size)s)
     FROM webhooks_app_delivery d
     LEFT JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
     LEFT JOIN webhooks_app_outboxentry o
@@ -163,7 +163,8 @@ def _take_fitting(tx: Tx, group: SendGroup, max_bytes: int, *, unknown_size: int
     if len(group) == 1:
         return group
     by_id = {delivery.id: delivery for delivery in group}
-    tx.execute(_READ_BODY_SIZES, {"unknown_size": unknown_size, "alias": tx.alias, "ids": by_id})
+    query = _READ_BODY_SIZES.format(envelope_size=tx.dialect.envelope_size_sql("o.body"))
+    tx.execute(query, {"unknown_size": unknown_size, "alias": tx.alias, "ids": by_id})
     sizes = tx.fetchall()
     fitting_count = sum(total <= max_bytes for total in accumulate(size for _, size in sizes))
     return tuple(by_id[delivery_id] for delivery_id, _ in sizes[: max(1, fitting_count)])

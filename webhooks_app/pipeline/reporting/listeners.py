@@ -13,6 +13,7 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ...core.compression import decode_body
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, check_patterns, matches
 from ...core.validation import InvalidValue
 from ...db.transactions import Tx, run_transaction
@@ -82,7 +83,7 @@ class FannedOut:
         alias, key = self._outbox_location
         rows = OutboxEntry.objects.using(alias).filter(pk=key, event_id=self.event_id)
         body = rows.values_list("body", flat=True).first()
-        return json.loads(bytes(body))["data"] if body else None
+        return json.loads(decode_body(body))["data"] if body else None
 
 
 type Listener = Callable[[FannedOut], object]

@@ -45,12 +45,12 @@ class _LateBegin:
         self._held: list[str] = []
 
     def __call__(self, execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
-        context = arguments[-1]
+        connection = arguments[-1]["connection"]
         if not self._has_seen_begin and sql.startswith("BEGIN"):
             self._has_seen_begin = True
             self._held.append(sql)
             return None
-        if not context["connection"].in_atomic_block:  # The statement is from an `on_commit()` callback.
+        if not connection.in_atomic_block:  # The statement is from an `on_commit()` callback.
             self._held.clear()
         if self._held and sql.startswith("SAVEPOINT"):
             self._held.append(sql)
@@ -59,6 +59,8 @@ class _LateBegin:
             self.is_needed or self._held[-1].startswith("SAVEPOINT") or may_have_written(sql, None)
         ):
             while self._held:
-                execute(self._held[0], None, False, context)
+                # `execute` belongs to the current statement, and may call `executemany()`.
+                with connection.wrap_database_errors:
+                    connection.connection.execute(self._held[0])
                 del self._held[0]
         return execute(sql, *arguments)

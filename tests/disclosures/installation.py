@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import timedelta
 from io import StringIO
 from unittest import mock
+from urllib.parse import unquote
 
 import requests
 from django.contrib.auth.models import User
@@ -90,6 +91,20 @@ def post_json(path, body, key):
     return client.post(f"/webhooks/v1/{path}", body, content_type="application/json")
 
 
+def encode_login(login):
+    return f"Basic {base64.b64encode(login.encode()).decode()}"
+
+
+def decode_credential(post):
+    """Return only the credential of a request, as a framework gives it to a view."""
+    headers = {name.lower(): value for name, value in post.headers.items()}
+    scheme, _, credentials = headers.get("authorization", "").partition(" ")
+    if scheme == "Basic":
+        username, _, password = base64.b64decode(credentials).decode().partition(":")
+        return password or username
+    return credentials.split('"')[1] if scheme else unquote(post.path.partition("=")[2])
+
+
 class Installation:
     def __init__(self, values, outputs, receiver, authority):
         self.values = values
@@ -132,6 +147,9 @@ class Installation:
             return Reply(headers={"Content-Type": "application/json"}, body=json.dumps(token).encode())
         if name in ("alerts", "heartbeat") or (post.attempt > 1 and name != "gone"):
             return Reply()
+        if name == "decoding":
+            echo = json.dumps(decode_credential(post)).replace("/", "\\/")
+            return Reply(500, headers={"X-Credential": echo}, body=echo.encode())
         status = {"gone": 410, "plain": 301}.get(name, 500)
         body = f"<p>{html.escape(post.path)} {post.headers} {post.body.decode()}"
         return Reply(status, headers={"Location": f"{self.origin}{post.path}"}, body=body.encode())
@@ -154,7 +172,20 @@ class Installation:
             "client_secret": values["OAuth secret"],
             "auth_method": "client_secret_post",
         }
+        echoed_oauth = {
+            "token_url": f"{self.origin}/decoding/token",
+            "client_id": "shop",
+            "client_secret": values["OAuth secret in Basic"],
+            "auth_method": "client_secret_basic",
+        }
         login = {"username": "shop", "password": values["broker's password"]}
+        authorizations = {
+            "password": encode_login(f"shop:ä{values['Basic password']}"),
+            "key": encode_login(f"{values['Basic key']}:"),
+            "parameter": 'Token token="{}", realm="orders"'.format(values["header's parameter"]),
+        }
+        # The URL is stored in clear, so the marker must appear only when it is decoded.
+        encoded_query = "".join(f"%{byte:02X}" for byte in f"{values['encoded query']}/".encode())
         options_by_url = {
             f"{self.origin}/plain/{path}": {
                 "description": values["acme's endpoint"],
@@ -162,6 +193,12 @@ class Installation:
             },
             f"{self.origin}/gone/{path}": {},
             f"{self.origin}/header": {"headers": {"Authorization": f"Bearer {values['secret header']}"}},
+            **{
+                f"{self.origin}/decoding/{name}": {"headers": {"Authorization": value}}
+                for name, value in authorizations.items()
+            },
+            f"{self.origin}/decoding/query?token={encoded_query}": {},
+            f"{self.origin}/decoding/oauth": {"authentication": {"oauth": echoed_oauth}},
             f"{self.origin}/oauth": {"authentication": {"oauth": oauth, "client_certificate": client}},
             f"https://hooks.slack.com:{self.receiver.port}/services/T1/B1/{values['chat URL']}": {},
             # The receiver does not speak Redis's protocol, so these deliveries fail.
@@ -303,7 +340,10 @@ class Installation:
         assert Attempt.objects.filter(status="failed").exists()
         for post in self.receiver.posts:
             text = f"{post.path} {post.headers}".encode() + post.body
-            self.outputs.add(f"receiver {self._name_receiver(post)}", "a request", text)
+            name = self._name_receiver(post)
+            self.outputs.add(f"receiver {name}", "a request", text)
+            if name == "decoding":
+                self.outputs.add(f"receiver {name}", "a credential", decode_credential(post))
         for message in mail.outbox:
             for address in message.to:
                 texts = [message.subject, message.body, *map(str, getattr(message, "alternatives", ()))]

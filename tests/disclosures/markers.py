@@ -21,7 +21,9 @@ USERS = {
 
 _PLATFORM = {*PLATFORM_MANAGERS, "staff who view", "dump"}
 _ACME_EVENTS = {*_PLATFORM, *ACME_MANAGERS, *ACME_VIEWERS}
-_ACME_RECEIVERS = {f"receiver {name}" for name in ("plain", "header", "oauth", "chat", "gone", "platform")}
+_ACME_RECEIVERS = {
+    f"receiver {name}" for name in ("plain", "header", "decoding", "oauth", "chat", "gone", "platform")
+}
 _ACME_ENDPOINTS = {*_ACME_EVENTS, "staff who view no events"}
 
 
@@ -42,7 +44,12 @@ MARKERS = {
     "broker's password": Marker(set()),
     "topic's password": Marker(set()),
     "secret header": Marker({"receiver header"}),
+    "Basic password": Marker({"receiver decoding"}),
+    "Basic key": Marker({"receiver decoding"}),
+    "header's parameter": Marker({"receiver decoding"}),
+    "encoded query": Marker({"receiver decoding"}),
     "OAuth secret": Marker({"receiver token"}),
+    "OAuth secret in Basic": Marker({"receiver decoding"}),
     "OAuth token": Marker({"receiver oauth"}),
     "chat URL": Marker({"receiver chat"}),
     "alert URL": Marker({"receiver alerts"}),

@@ -5,7 +5,10 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import quote, unquote
 
+from ..secrets.echoes import contains_form, list_forms
 from ..states import AttemptResult
+from ..text.charsets import convert_to_utf8
+from ..text.untrusted import REDACTED_RESPONSE
 
 MASK: Final = "********"
 # A shorter value can be an ordinary word, so it is hidden in a response only with the whole query string.
@@ -32,4 +35,17 @@ def mask_echoed_query(result: AttemptResult, url: str) -> AttemptResult:
     for echo, mask in masks.items():
         headers = tuple((name, value.replace(echo, mask)) for name, value in headers)
         body = body.replace(echo.encode(), mask.encode())
-    return replace(result, headers=headers, body=body)
+    result = replace(result, headers=headers, body=body)
+    escapable_tokens = [token.encode() for token in tokens if quote(token, safe="") != token]
+    return _redact_escaped_tokens(result, list_forms(escapable_tokens)) if escapable_tokens else result
+
+
+def _redact_escaped_tokens(result: AttemptResult, forms: frozenset[bytes]) -> AttemptResult:
+    """Replace each header value and body in which the receiver has escaped a token in its own way."""
+    headers = tuple(
+        (name, REDACTED_RESPONSE if contains_form(value.encode(), forms) else value)
+        for name, value in result.headers
+    )
+    if any(contains_form(body, forms) for body in {result.body, convert_to_utf8(result.body, headers)}):
+        return replace(result, headers=headers, body=REDACTED_RESPONSE.encode(), body_complete=False)
+    return replace(result, headers=headers)

@@ -5,7 +5,16 @@ To detect a secret, a response is searched for a fragment, which is the last few
 
 import re
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Final, NamedTuple
+
+# A process that only emits events searches no responses.
+lazy from ..secrets.echoes import (
+    MIN_FRAGMENT_LENGTH,
+    contains_form,
+    find_credentials,
+    is_distinctive,
+    list_forms,
+)
 
 _MAX_NAME_LENGTH: Final = 64
 
@@ -30,8 +39,8 @@ def sanitize_name(name: object, escape: Callable[[str], str] = escape_unprintabl
 # Replaces a response body or header that might reveal the value of a secret header. The text deliberately
 # does not say whether the secret was found or the response was not read in full.
 REDACTED_RESPONSE: Final = "[not kept: it repeats a secret header or was not read in full]"
-# Shorter secrets are not searched for. They offer no protection and would match unrelated text.
-MIN_FRAGMENT_LENGTH: Final = 4
+# The minimum number of ASCII letters and digits by which a password with other characters is recognized.
+_MIN_REMAINDER_LENGTH: Final = 6
 
 # JSON, URLs and HTML escape punctuation differently: `/` can be echoed as `\/`, `\u002f`, `%2F` or `&#x2F;`.
 # Values are therefore also compared by their letters and digits only.
@@ -48,33 +57,51 @@ MAX_FRAGMENT_BYTES: Final = 16
 # searched, and is assumed to contain a secret.
 MAX_SEARCH_BYTES: Final = 8_192
 
-# A fragment of a secret in three forms: verbatim, without punctuation, and without punctuation or escapes.
-SecretFragment = tuple[bytes, bytes, bytes]
+
+class SecretFragment(NamedTuple):
+    """What a response is searched for on behalf of one secret.
+
+    Attributes:
+        raw: The end of the secret as it is sent.
+        stripped: Texts to find in the response's letters and digits.
+        decoded: The forms of the credentials within the secret, such as a password.
+    """
+
+    raw: bytes
+    stripped: tuple[bytes, ...]
+    decoded: frozenset[bytes]
+
+    def without_short_forms(self) -> SecretFragment:
+        """Return a copy that does not match a short password, which can equal an ordinary value."""
+        return self._replace(decoded=frozenset(filter(is_distinctive, self.decoded)))
 
 
 def get_secret_fragments(secrets: Collection[str]) -> list[SecretFragment]:
     """Return the fragments to search for.
 
     Only the last word of a secret is used, unless that word is too short, because a receiver can echo `Bearer
-    abcd` as just `abcd`.
+    abcd` as just `abcd`. It can also echo the credentials that it has extracted from the secret.
     """
-    last_words = ((value, value.rpartition(" ")[2]) for value in secrets)
-    search_texts = {
-        last_word if len(last_word) >= MIN_FRAGMENT_LENGTH else value for value, last_word in last_words
-    }
-    fragments = []
-    for text in search_texts:
+    credentials_by_text: dict[str, list[bytes]] = {}
+    for value in secrets:
+        last_word = value.rpartition(" ")[2]
+        text = last_word if len(last_word) >= MIN_FRAGMENT_LENGTH else value
         if len(text) >= MIN_FRAGMENT_LENGTH:
-            # More characters than a fragment needs are taken here, because removing punctuation shortens the
-            # text.
-            raw = text[-8 * MAX_FRAGMENT_BYTES :].encode()
-            stripped_forms = [each.sub(b"", raw) for each in (_PUNCTUATION, _ESCAPES_AND_PUNCTUATION)]
-            without_punctuation, without_escapes = (
-                each[-MAX_FRAGMENT_BYTES:] if len(each) >= MIN_FRAGMENT_LENGTH else raw[-MAX_FRAGMENT_BYTES:]
-                for each in stripped_forms
-            )
-            fragments.append((raw[-MAX_FRAGMENT_BYTES:], without_punctuation, without_escapes))
-    return fragments
+            credentials_by_text.setdefault(text, []).extend(find_credentials(value))
+    return [_build_fragment(text, credentials) for text, credentials in credentials_by_text.items()]
+
+
+def _build_fragment(text: str, credentials: list[bytes]) -> SecretFragment:
+    # More characters than a fragment needs are taken here, because removing punctuation shortens the text.
+    raw = text[-8 * MAX_FRAGMENT_BYTES :].encode()
+    stripped_forms = (pattern.sub(b"", raw) for pattern in (_PUNCTUATION, _ESCAPES_AND_PUNCTUATION))
+    stripped = [(form if len(form) >= MIN_FRAGMENT_LENGTH else raw) for form in stripped_forms]
+    decoded = list_forms(credentials)
+    # A server that cannot represent a character replaces or drops it.
+    remainders = {_PUNCTUATION.sub(b"", form) for form in decoded if not form.isascii()}
+    stripped += [remainder for remainder in remainders if len(remainder) >= _MIN_REMAINDER_LENGTH]
+    ends = tuple(form[-MAX_FRAGMENT_BYTES:] for form in stripped)
+    return SecretFragment(raw[-MAX_FRAGMENT_BYTES:], ends, decoded)
 
 
 def is_searchable(size: int, fragments: Collection[SecretFragment]) -> bool:
@@ -90,6 +117,6 @@ def may_contain_secret(data: bytes, fragments: Collection[SecretFragment]) -> bo
         return True
     stripped_data = _ESCAPES_AND_PUNCTUATION.sub(b"", data)
     return any(
-        raw in data or without_punctuation in stripped_data or without_escapes in stripped_data
-        for raw, without_punctuation, without_escapes in fragments
-    )
+        fragment.raw in data or any(form in stripped_data for form in fragment.stripped)
+        for fragment in fragments
+    ) or contains_form(data, [form for fragment in fragments for form in fragment.decoded])

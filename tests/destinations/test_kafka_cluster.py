@@ -4,10 +4,12 @@ import gc
 import json
 import logging
 import socket
+import sys
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
+from datetime import timedelta
 from select import select
 from typing import Any
 
@@ -27,13 +29,21 @@ from webhooks_app.destinations.config import EndpointConfig, Login
 from webhooks_app.destinations.kafka_errors import CLIENT_ID
 from webhooks_app.exceptions import ProxyUnavailable
 from webhooks_app.models import RefusedRecord, TopicSubscription
+from webhooks_app.ops.doctor.flow import check_topics
 from webhooks_app.topics import kafka_batches
+from webhooks_app.topics import reading as topic_reading
 
 from .kafka_logins import Gate
 
 confluent = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")
 uses_database = pytest.mark.django_db(transaction=True)
 CODECS = ["gzip", "snappy", "lz4", "zstd"]
+# The package and the module of each optional codec. kafka-python's name for the module is that of the codec.
+LIBRARIES = {
+    "lz4": ("lz4", "lz4.frame"),
+    "snappy": ("python-snappy", "snappy"),
+    "zstd": ("zstandard", "zstandard"),
+}
 BATCH = [event(number) for number in range(30)]
 DELIVERED = [""] * len(BATCH)
 # A test that expects a timeout waits this long. The healthy brokers must respond sooner on a busy machine.
@@ -268,6 +278,61 @@ def test_events_are_sent_compressed(cluster: Kafka, codec: str):
     batch = [event(number, key="a", size=200_000) for number in range(30)]
     assert errors(send(endpoint(f"{url(cluster.port)}?compression={codec}"), batch)) == DELIVERED
     assert consume(cluster) == list(range(30))
+
+
+def remove_codec(patch: pytest.MonkeyPatch, codec: str) -> str:
+    """Make a codec's library unavailable, and return the command that installs it."""
+    package, module = LIBRARIES[codec]
+    patch.setitem(sys.modules, module, None)
+    patch.setattr(f"kafka.codec.{codec}", None)
+    return f"pip install {package}"
+
+
+@pytest.mark.parametrize("codec", LIBRARIES)
+def test_events_are_sent_uncompressed_without_the_codec(
+    cluster: Kafka, codec: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+):
+    command = remove_codec(monkeypatch, codec)
+    assert errors(send(endpoint(f"{url(cluster.port)}?compression={codec}"), BATCH)) == DELIVERED
+    assert consume(cluster) == list(range(30))
+    (message,) = caplog.messages
+    assert f"the {codec} codec" in message
+    assert command in message
+
+
+@uses_database
+@pytest.mark.parametrize("codec", LIBRARIES)
+def test_records_wait_for_a_missing_codec(cluster: Kafka, codec: str, monkeypatch: pytest.MonkeyPatch):
+    """Two partitions have readable records before and after a compressed batch. One has no such batch."""
+    monkeypatch.setattr("webhooks_app.topics.claims.RETRY_DELAY", timedelta(seconds=0.1))
+    produce(cluster, range(6))
+    produce(cluster, [6, 7], codec=codec)
+    produce(cluster, range(8, 12))
+    Topics().subscribe(url(cluster.port))
+    extend_claim = topic_reading.extend_claim
+    shown_errors = []
+
+    def record_error(*arguments: Any, **fields: Any) -> None:
+        extend_claim(*arguments, **fields)
+        shown_errors.append(fields["error"])
+
+    with monkeypatch.context() as patch:
+        command = remove_codec(patch, codec)
+        with worker():
+            until(lambda: TopicSubscription.objects.get().error)
+            patch.setattr(topic_reading, "extend_claim", record_error)
+            until(lambda: len(shown_errors) >= 3)
+            (finding,) = check_topics()
+            # Reconnecting must not hide the error, or restart the 15 minutes before its alert.
+            assert set(shown_errors[:3]) == {f"unsupported_format {codec}"}
+    assert command in finding.fix
+    assert {6, 7, 9, 10}.isdisjoint(written())
+    positions = TopicSubscription.objects.get().positions
+    assert all(int(positions.get(partition, 0)) <= 1 for partition in "01")
+    with worker():
+        until(lambda: sorted(written()) == list(range(12)))
+        until(lambda: not TopicSubscription.objects.get().error)
+    assert (RefusedRecord.objects.count(), TopicSubscription.objects.get().repeats) == (0, 0)
 
 
 @uses_database

@@ -10,7 +10,7 @@ from typing import Final
 REQUIREMENTS: Final = {
     "aws": "botocore>=1.41,<2",
     "curl": "pycurl>=7.48,<8",
-    "kafka": "kafka-python[crc32c,lz4,snappy,zstd]>=3.0.12,<3.1",
+    "kafka": "kafka-python[crc32c,snappy,zstd]>=3.0.12,<3.1",
     "nats": "nats-py>=2.15,<2.18",
     "otel": "opentelemetry-api>=1.20,<2",
     "postgres": "psycopg[binary]>=3.3.6,<4",
@@ -32,6 +32,18 @@ EXTRA_BY_KIND: Final = {
     "sns": "aws",
     "sqs": "aws",
 }
+# The package of each Kafka codec outside the standard library. lz4 has no wheels for Python 3.15, so the
+# kafka extra leaves it out.
+CODEC_PACKAGES: Final = {"lz4": "lz4", "snappy": "python-snappy", "zstd": "zstandard"}
+
+
+def get_codec_fix(codec: str) -> str:
+    """Return the advice for a missing Kafka codec, which is a key of CODEC_PACKAGES."""
+    note = " (this can need a C compiler)" if codec == "lz4" else ""
+    return (
+        f"Install the {codec} codec for your project's workers, and restart them{note}: "
+        f"pip install {CODEC_PACKAGES[codec]}"
+    )
 
 
 def install_command(extra: str) -> str:

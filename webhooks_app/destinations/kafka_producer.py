@@ -1,5 +1,6 @@
 """A `KafkaProducer` that finishes each batch of events within the batch's time limit (its `Budget`)."""
 
+import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -10,11 +11,16 @@ from kafka import KafkaProducer, TopicPartition, codec, errors
 from kafka.net.compat import KafkaNetClient
 from kafka.partitioner.default import murmur2
 
+from ..core.extras import get_codec_fix
 from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
+from ..runtime.logs import LogLimiter
 from .broker import Record, refused, stored
 from .kafka_cluster import Cluster
 from .kafka_errors import CLIENT_ID, classify_error
+
+logger = logging.getLogger("webhooks_app.destinations")
+_missing_codec_warnings = LogLimiter(seconds=3600)
 
 # Each function returns whether the codec is installed.
 CODECS: Final = {
@@ -87,6 +93,15 @@ class _KafkaProducer(KafkaProducer):  # type: ignore[misc]
         self._sender.force_close()
 
 
+def _choose_codec(compression: str | None) -> str | None:
+    """Return the codec, or None if it is missing. kafka-python would reject it, and send nothing."""
+    if not compression or CODECS[compression]():
+        return compression or None
+    if _missing_codec_warnings.allow(compression):
+        logger.warning("Events are sent to Kafka without compression. %s", get_codec_fix(compression))
+    return None
+
+
 class Producer:
     """The Kafka producer of one endpoint. Only one thread can use a producer at a time."""
 
@@ -103,7 +118,7 @@ class Producer:
                 enable_idempotence=False,
                 max_in_flight_requests_per_connection=1,
                 batch_size=MAX_BATCH_BYTES,
-                compression_type=compression if compression and CODECS[compression]() else None,
+                compression_type=_choose_codec(compression),
                 # The library's limits are disabled. The broker enforces its own size limit, and the batch's
                 # `Budget` enforces the time limit.
                 max_request_size=_UNLIMITED,

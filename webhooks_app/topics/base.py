@@ -19,6 +19,8 @@ LATEST: Final = "latest"
 IN_USE: Final = "in_use"
 # The subscription error that means that the broker reports unread records, but does not deliver them.
 STALLED: Final = "stalled"
+# The subscription error that means that records cannot be decoded. Its detail names a missing codec.
+UNSUPPORTED_FORMAT: Final = "unsupported_format"
 # These values of `TopicSubscription.error` mean that the app cannot store the records that it reads. All
 # other values mean that the app cannot read from the broker.
 DATABASE_ERROR, INTERNAL_ERROR, OUTBOX_FULL = STORAGE_ERRORS = ("database", "internal_error", "outbox_full")

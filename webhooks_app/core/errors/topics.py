@@ -7,6 +7,7 @@ from collections.abc import Collection
 from enum import StrEnum
 from typing import Final
 
+from ..extras import CODEC_PACKAGES, get_codec_fix
 from .credentials import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
 
 _DEFAULT_FIX: Final = "Check that the broker is running and that the URL and credentials are correct."
@@ -29,8 +30,8 @@ _FIXES: Final = {
     "invalid_url": "Check that your project's TOPIC_SOURCES and EXTRA_PORTS settings allow every node.",
     "secret_unavailable": "Restore your project's master key or secret store, or update the password.",
     "unsupported_format": (
-        "Reinstall your project's kafka extra. If the error remains, ask the broker's administrator to use "
-        "the record format of Kafka 0.11 or later."
+        "Ask the broker's administrator to use the record format of Kafka 0.11 or later, and one of its "
+        "standard codecs."
     ),
     "database": "Check your project's database.",
     "internal_error": "See the traceback in your project's webhooks_app.topics log.",
@@ -90,4 +91,7 @@ def get_topic_fix(error: str) -> str:
     """Return the advice for a subscription's error, which is a code with an optional detail."""
     if error.endswith((RESOLVER_UNAVAILABLE, SECRET_NOT_FOUND, SECRET_INVALID)):
         return "Check the password's secret reference, the secret store and SECRET_RESOLVER."
-    return _FIXES.get(error.partition(" ")[0], _DEFAULT_FIX) if error else ""
+    code, _, detail = error.partition(" ")
+    if code == "unsupported_format" and detail in CODEC_PACKAGES:
+        return get_codec_fix(detail)
+    return _FIXES.get(code, _DEFAULT_FIX) if error else ""

@@ -208,17 +208,16 @@ def test_migration_waiting_for_a_long_transaction_does_not_block_others(table: s
     assert done
 
 
-@pytest.mark.pg
-def test_migrations_lock_one_table_at_a_time_and_can_resume(postgres: Database):
+def test_migrations_lock_one_table_at_a_time_and_can_resume(database: Database):
     """Workers lock tables in a different order, and a migration can be interrupted at any point."""
     names = migrations()
-    postgres.migrate(FIRST_RELEASE)
+    database.migrate(FIRST_RELEASE)
     for name in names[names.index(FIRST_RELEASE) + 1 :]:
         migration = import_module(f"webhooks_app.migrations.{name}").Migration
         assert not (migration.atomic and migration.operations), name
-        postgres.migrate(name)
-        postgres.run(f"DELETE FROM django_migrations WHERE app = 'webhooks_app' AND name = '{name}'")
-        postgres.migrate(name)
+        database.migrate(name)
+        database.run(f"DELETE FROM django_migrations WHERE app = 'webhooks_app' AND name = '{name}'")
+        database.migrate(name)
 
 
 BARE = """

@@ -7,8 +7,10 @@ from django.db import migrations, models
 
 import webhooks_app.core.states
 
+from ._concurrently import AtomicMigration
 
-class Migration(migrations.Migration):
+
+class Migration(AtomicMigration):
     initial = True
 
     dependencies = []

@@ -1,13 +1,15 @@
 """Add tables and columns for policies, limits and recovery.
 
-New columns are nullable or have a constant default, so no table is rewritten.
+New columns are nullable or have a constant default, so PostgreSQL rewrites no table.
 """
 
 import django.db.models.deletion
 from django.db import migrations, models
 
+from ._concurrently import AtomicMigration
 
-class Migration(migrations.Migration):
+
+class Migration(AtomicMigration):
     dependencies = [
         ("webhooks_app", "0002_storage"),
     ]

@@ -10,7 +10,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models, router
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
-from ._concurrently import AddField, AddIndex
+from ._concurrently import AddField, AddIndex, has_column
 
 BATCH_SIZE = 500
 CODES_BY_ENDING = {
@@ -48,7 +48,8 @@ def move_stalls(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 def restore_stalls(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     model = apps.get_model("webhooks_app", "TopicSubscription")
     alias = schema_editor.connection.alias
-    if not router.allow_migrate_model(alias, model):
+    # An interrupted rollback may already have dropped the column.
+    if not router.allow_migrate_model(alias, model) or not has_column(schema_editor, model, "unread_since"):
         return
     locks = apps.get_model("webhooks_app", "PipelineLock").objects.using(alias)
     stalled = model.objects.using(alias).filter(unread_since__isnull=False)

@@ -1,4 +1,7 @@
-"""Add columns for the offers of pull endpoints. This migration rewrites no table."""
+"""Add columns for the offers of pull endpoints.
+
+PostgreSQL rewrites no table. SQLite rebuilds the table of endpoint states.
+"""
 
 from django.db import migrations, models
 

@@ -1,4 +1,7 @@
-"""Add columns for trace contexts and the attempts' total duration. This migration rewrites no table."""
+"""Add columns for trace contexts and the attempts' total duration.
+
+PostgreSQL rewrites no table. SQLite rebuilds the table of statistics.
+"""
 
 from django.db import migrations, models
 

@@ -3,6 +3,9 @@
 PostgreSQL builds a concurrent index outside a transaction, so a migration that uses these is not atomic. Django's
 own operations (`django.contrib.postgres.operations`) cannot be imported without a PostgreSQL driver.
 
+SQLite makes many changes by copying a table and replacing it. Each such change is one transaction, which blocks
+other writers until it ends.
+
 Every operation asks the database routers before it looks at the database. Under `sqlmigrate` it does not look at
 the database at all, so that the output is the same before and after migrating.
 """
@@ -13,7 +16,10 @@ import time
 from contextlib import nullcontext
 
 from django.db import OperationalError, migrations, router, transaction
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
+from django.db.models import Index, Model
 
 from webhooks_app.db.drivers import sqlstate
 
@@ -28,12 +34,24 @@ def _read_milliseconds(connection, setting):
         return int(cursor.fetchone()[0])
 
 
+def _run_deferred_sql(schema_editor: BaseDatabaseSchemaEditor) -> None:
+    """Create the foreign keys and indexes that Django defers to the end of the migration."""
+    while schema_editor.deferred_sql:
+        schema_editor.execute(schema_editor.deferred_sql.pop(0), None)
+
+
 def briefly(schema_editor, tables, change):
     """Call `change`, which needs exclusive locks on `tables`, with a short lock timeout until it succeeds.
 
-    Each try is one transaction, so that the timeout also holds behind a transaction pooler.
+    Each try is one transaction, so that the timeout also holds behind a transaction pooler. On SQLite,
+    there is one try, and its transaction keeps an interruption or another writer out of a table's rebuild.
     """
     connection = schema_editor.connection
+    if connection.vendor == "sqlite" and not schema_editor.collect_sql:
+        with transaction.atomic(using=connection.alias):
+            change()
+            _run_deferred_sql(schema_editor)
+        return
     if connection.vendor != "postgresql" or connection.in_atomic_block or schema_editor.collect_sql:
         change()
         return
@@ -83,7 +101,23 @@ def _build(schema_editor, model, index):
             if cursor.fetchone():
                 return
         schema_editor.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")
-    schema_editor.add_index(model, index, **options)
+    if not _has_sqlite_index(schema_editor, index):
+        schema_editor.add_index(model, index, **options)
+
+
+def _drop(schema_editor: BaseDatabaseSchemaEditor, model: type[Model], index: Index) -> None:
+    """Drop an index if it exists. Django's statement for PostgreSQL has that condition."""
+    if _has_sqlite_index(schema_editor, index) is not False:
+        schema_editor.remove_index(model, index, **_options(schema_editor))
+
+
+def _has_sqlite_index(schema_editor: BaseDatabaseSchemaEditor, index: Index) -> bool | None:
+    """Return whether an index exists, or None for another database and under `sqlmigrate`."""
+    if schema_editor.connection.vendor != "sqlite" or schema_editor.collect_sql:
+        return None
+    with schema_editor.connection.cursor() as cursor:
+        cursor.execute("SELECT 1 FROM sqlite_master WHERE type = 'index' AND name = %s", [index.name])
+        return cursor.fetchone() is not None
 
 
 def _options(schema_editor):
@@ -97,6 +131,30 @@ def has_column(schema_editor, model, name):
     with schema_editor.connection.cursor() as cursor:
         table = schema_editor.connection.introspection.get_table_description(cursor, model._meta.db_table)
     return name in {each.name for each in table}
+
+
+class AtomicMigration(migrations.Migration):
+    """A migration that cannot run twice, and is therefore recorded in the transaction that runs it.
+
+    Django records a migration after the commit if it is reversed, or if it has deferred statements.
+    """
+
+    def apply(
+        self, project_state: ProjectState, schema_editor: BaseDatabaseSchemaEditor, collect_sql: bool = False
+    ) -> ProjectState:
+        state = super().apply(project_state, schema_editor, collect_sql)
+        _run_deferred_sql(schema_editor)
+        return state
+
+    def unapply(
+        self, project_state: ProjectState, schema_editor: BaseDatabaseSchemaEditor, collect_sql: bool = False
+    ) -> ProjectState:
+        state = super().unapply(project_state, schema_editor, collect_sql)
+        if not collect_sql:
+            recorder = MigrationRecorder(schema_editor.connection)
+            for app_label, name in [*self.replaces, (self.app_label, self.name)]:
+                recorder.record_unapplied(app_label, name)
+        return state
 
 
 class RunDDL(migrations.RunPython):
@@ -119,9 +177,7 @@ class CreateModel(migrations.CreateModel):
             return
         with nullcontext() if schema_editor.collect_sql else transaction.atomic(using=connection.alias):
             super().database_forwards(app_label, schema_editor, from_state, to_state)
-            # Django defers foreign keys and their indexes to the end of the migration.
-            while schema_editor.deferred_sql:
-                schema_editor.execute(schema_editor.deferred_sql.pop(0))
+            _run_deferred_sql(schema_editor)
 
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         model = from_state.apps.get_model(app_label, self.name)
@@ -172,7 +228,7 @@ class RemoveField(migrations.RemoveField):
 
 
 class AlterField(migrations.AlterField):
-    """Alter a column in a way that rewrites no rows. Reversing the migration leaves the column as it is."""
+    """Alter a column without rewriting rows on PostgreSQL. Reversing the migration leaves the column as it is."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         model = to_state.apps.get_model(app_label, self.model_name)
@@ -200,7 +256,7 @@ class AddIndex(migrations.AddIndex):
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         model = from_state.apps.get_model(app_label, self.model_name)
         if self.allow_migrate_model(schema_editor.connection.alias, model):
-            schema_editor.remove_index(model, self.index, **_options(schema_editor))
+            _drop(schema_editor, model, self.index)
 
 
 class RemoveIndex(migrations.RemoveIndex):
@@ -210,7 +266,7 @@ class RemoveIndex(migrations.RemoveIndex):
         model = from_state.apps.get_model(app_label, self.model_name)
         if self.allow_migrate_model(schema_editor.connection.alias, model):
             index = from_state.models[app_label, self.model_name_lower].get_index_by_name(self.name)
-            schema_editor.remove_index(model, index, **_options(schema_editor))
+            _drop(schema_editor, model, index)
 
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         model = to_state.apps.get_model(app_label, self.model_name)

@@ -9,7 +9,7 @@ from importlib import import_module
 
 from django.db import migrations, router
 
-from ._concurrently import RunDDL
+from ._concurrently import AtomicMigration, RunDDL
 from ._folded import OPERATIONS, REPLACED
 
 POSTGRESQL_STEPS = [
@@ -24,7 +24,6 @@ POSTGRESQL_STEPS = [
 
 def finish_tables(apps, schema_editor):
     """Create the deferred indexes and constraints, then apply the settings that models cannot express."""
-    # If nothing is deferred, Django records the migration in the transaction that applies it.
     while schema_editor.deferred_sql:
         schema_editor.execute(schema_editor.deferred_sql.pop(0), None)
     for module, function in POSTGRESQL_STEPS:
@@ -43,7 +42,7 @@ class RunTableDDL(RunDDL):
             self.code(from_state.apps, schema_editor)
 
 
-class Migration(migrations.Migration):
+class Migration(AtomicMigration):
     replaces = [("webhooks_app", name) for name in REPLACED]
 
     initial = True

@@ -68,9 +68,8 @@ def test_damage_never_gives_other_data():
 
 
 @pytest.mark.parametrize("stored", ["1:", "1:é", "1:A", STORED_HEADERS[:-8]])
-def test_damaged_headers_are_reported(stored):
-    with pytest.raises(UndecodableError):
-        decode_headers(stored)
+def test_damaged_headers_are_returned_as_they_are(stored):
+    assert decode_headers(stored) == stored
 
 
 def test_python_without_zstandard_reads_plain_bodies_and_names_the_module():

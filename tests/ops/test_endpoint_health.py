@@ -1,5 +1,6 @@
 """Status and health of an endpoint, from its rows."""
 
+import json
 from datetime import timedelta
 from typing import Any
 
@@ -8,6 +9,7 @@ from django.utils import timezone
 
 from tests.support.actions.builders import make_delivery, make_endpoint
 from tests.support.api.rows import attempt
+from webhooks_app.core.compression import compress_headers
 from webhooks_app.models import Endpoint, EndpointState, RateBucket
 from webhooks_app.ops.health import Health
 
@@ -106,13 +108,13 @@ def test_query_count(django_assert_num_queries):
         assert found.lag.deliveries == 0
 
 
-def test_cause_uses_the_response_of_an_earlier_matching_failure(
-    django_assert_num_queries,
-):
+@pytest.mark.parametrize("encode", [str, compress_headers])
+def test_cause_uses_the_response_of_an_earlier_matching_failure(django_assert_num_queries, encode):
     """Only the first few consecutive failures store their response."""
     row = known(consecutive_failures=3, last_error="status_4xx", progress_at=timezone.now())
     values = {"status": "failed", "error": "status_4xx", "http_status": 403}
-    attempt(row, **values, reply_headers=[["CF-Mitigated", "challenge"]])
+    headers = [["CF-Mitigated", "challenge"], *[["Vary", "Accept"]] * 5]
+    attempt(row, **values, reply_headers=json.loads(encode(json.dumps(headers))))
     attempt(row, **values)
     attempt(row)
     with django_assert_num_queries(1):

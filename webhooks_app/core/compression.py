@@ -5,6 +5,7 @@ Version 1 of a compressed body has these parts, in this order:
 1. The byte 1, which is the version. A plain body is an envelope, which starts with `{`.
 2. Three bytes with the envelope's size minus the stored size, big-endian, so that SQL can compute the former.
 3. The envelope's field `"sequence":null` or `"sequence":7`, as text, so that SQL can set the number.
+   As in a plain body, no checksum covers that number.
 4. A Zstandard frame with a checksum. It contains the envelope, in which that field is null.
 
 Compressed headers are a JSON string instead of a list. Version 1 is `1:` and a frame in Base64, which
@@ -16,6 +17,7 @@ Both kinds of frame use a fixed dictionary. Stored rows need it, so any change t
 import json
 import re
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from functools import cache
 from typing import Final
 lazy from compression import zstd  # This module is optional in a build of Python.
@@ -112,18 +114,12 @@ def compress_headers(headers_json: str) -> str:
 
 
 def decode_headers(stored: object) -> object:
-    """Return the list that a stored JSON value contains. A value that is not compressed is returned as it is.
-
-    Raises:
-        UndecodableError: The headers are damaged, or this process cannot read their format.
-    """
-    if not (isinstance(stored, str) and stored.startswith(_HEADERS_PREFIX)):
-        return stored
-    try:
-        frame = b64decode(stored.removeprefix(_HEADERS_PREFIX))
-    except ValueError:
-        raise UndecodableError("it is damaged") from None
-    return json.loads(_decompress(frame, _HEADERS_DICTIONARY, max_bytes=_MAX_HEADERS_BYTES))
+    """Return the list that a stored JSON value contains, or the value itself if it cannot be decompressed."""
+    if isinstance(stored, str) and stored.startswith(_HEADERS_PREFIX):
+        with suppress(ValueError):  # Headers are only shown, so a page works without them.
+            frame = b64decode(stored.removeprefix(_HEADERS_PREFIX))
+            return json.loads(_decompress(frame, _HEADERS_DICTIONARY, max_bytes=_MAX_HEADERS_BYTES))
+    return stored
 
 
 @cache

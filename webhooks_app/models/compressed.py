@@ -38,8 +38,4 @@ class HeadersField(models.JSONField):
 
     def from_db_value(self, value: Any, expression: Any, connection: Any) -> Any:
         """Decode a value from the database."""
-        stored = super().from_db_value(value, expression, connection)
-        try:
-            return decode_headers(stored)
-        except UndecodableError:
-            return stored
+        return decode_headers(super().from_db_value(value, expression, connection))

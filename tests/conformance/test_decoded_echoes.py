@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.actions.builders import make_endpoint
 from tests.support.net.servers import reply
+from webhooks_app import endpoints
+from webhooks_app.actions.endpoints import url_verification
 from webhooks_app.core.text.untrusted import MAX_SEARCH_BYTES, REDACTED_RESPONSE
 from webhooks_app.models import Attempt
 
@@ -68,3 +70,33 @@ def test_token_from_the_query_is_not_stored_with_other_escapes(emit, consumer, e
     emit()
     body, headers = read_response()
     assert (body, headers["x-token"], headers["x-other"]) == (PLACEHOLDER, REDACTED_RESPONSE, "1")
+
+
+@pytest.mark.parametrize("transport", ["curl", "requests"])
+@pytest.mark.parametrize(
+    ("query", "login", "echo"),
+    [
+        ("?site=https://shop.example.com", "", r"https:\/\/shop.example.com"),
+        ("?name=Acme+Orders+EU", "", "Acme Orders EU"),
+        ("", "acme-webhooks:secret", "acme-webhooks"),
+        ("", "shop:hunter2", "hunter2"),
+    ],
+)
+def test_challenge_is_met_by_a_response_that_is_not_stored(
+    product, consumer, monkeypatch, transport, query, login, echo
+):
+    product(URL_PROOF="challenge", TRANSPORT=transport)
+    monkeypatch.setattr(url_verification, "new_challenge", lambda: "sesame")
+    headers = [{"name": "Authorization", "value": basic(login)}] if login else []
+    endpoint = make_endpoint(url=consumer.url + query, headers=headers)
+    consumer.answer(reply("200 OK", f'{{"note": "{echo}", "challenge": "sesame"}}'.encode()))
+    assert endpoints.test(endpoint).error == ""
+    assert read_response()[0] == PLACEHOLDER
+
+
+@pytest.mark.parametrize("login", ["shop:acmecorp", "acmecorp:secret"])
+def test_handshake_accepts_an_origin_that_contains_a_credential(product, consumer, login):
+    product(URL_PROOF="handshake", SITE_URL="https://hooks.acmecorp.example.com")
+    endpoint = make_endpoint(url=consumer.url, headers=[{"name": "Authorization", "value": basic(login)}])
+    consumer.answer(reply("200 OK", b"", "WebHook-Allowed-Origin: hooks.acmecorp.example.com"))
+    assert endpoints.test(endpoint).error == ""

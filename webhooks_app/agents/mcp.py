@@ -429,7 +429,7 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
     nonce = url_verification.new_challenge()
     with limit_slow_operation(actor, VERIFICATION_TIMEOUT_SECONDS):
         result = _send_control_message(_load_config(endpoint), {"type": "verification", "challenge": nonce})
-    if result.ok and _echoes_challenge(result.body, nonce):
+    if result.ok and _echoes_challenge(result.withheld_body or result.body, nonce):
         return
     if not endpoint.events:
         delete_endpoints(actor, [endpoint])

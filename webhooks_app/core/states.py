@@ -1,6 +1,6 @@
 """The states of a delivery, and the error codes."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 
@@ -95,6 +95,8 @@ class AttemptResult:
         body_complete: False if the body was truncated or interrupted.
         interrupted_ms: How long the sender was not listening. Unless it is 0, the response time is unknown.
         retry_after_seconds: The delay that the receiver asked for, if it differs from Retry-After.
+        withheld_body: The body for which `body` has a placeholder, because it may contain a secret. It only
+            decides a challenge, and must never be stored or shown.
     """
 
     error: str = ""
@@ -107,6 +109,7 @@ class AttemptResult:
     body_complete: bool = True
     interrupted_ms: int = 0
     retry_after_seconds: float | None = None
+    withheld_body: bytes = field(default=b"", repr=False, compare=False)
 
     @property
     def ok(self) -> bool:

@@ -98,6 +98,7 @@ class HttpTransport:
             headers=headers,
             body=body.data,
             body_complete=body.complete,
+            withheld_body=body.withheld,
         )
 
     def _send_with_retry(self, prepared: GuardedRequest, budget: Budget) -> Any:

@@ -386,6 +386,7 @@ class Transfer:
             headers=headers,
             body=body.data,
             body_complete=body.complete,
+            withheld_body=body.withheld,
         )
 
     def duration_ms(self) -> int:

@@ -52,7 +52,8 @@ def check_challenge_response(
     A response that also contains the event ID counts as a failure. Some servers echo every request, and that
     does not show that they want events. The body of the returned result is truncated to `stored_bytes`.
     """
-    is_challenge_met = challenge.encode() in result.body and event_id.encode() not in result.body
+    body = result.withheld_body or result.body
+    is_challenge_met = challenge.encode() in body and event_id.encode() not in body
     result = replace(result, body=result.body[:stored_bytes])
     if not result.ok or is_challenge_met:
         return result

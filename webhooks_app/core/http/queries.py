@@ -47,5 +47,8 @@ def _redact_escaped_tokens(result: AttemptResult, forms: frozenset[bytes]) -> At
         for name, value in result.headers
     )
     if any(contains_form(body, forms) for body in {result.body, convert_to_utf8(result.body, headers)}):
-        return replace(result, headers=headers, body=REDACTED_RESPONSE.encode(), body_complete=False)
+        placeholder = REDACTED_RESPONSE.encode()
+        return replace(
+            result, headers=headers, body=placeholder, body_complete=False, withheld_body=result.body
+        )
     return replace(result, headers=headers)

@@ -27,22 +27,25 @@ _MAX_ESCAPE_LAYERS: Final = 4
 _COMMON_WORDS: Final = frozenset(
     b"""
     1234 12345 123456 admin administrator api_key api_token apikey application challenge changeme default demo
-    dummy empty error false hook html http json login message none null pass password secret status success
-    test testing text token true unused user username webhook webhooks x-oauth-basic
+    dummy empty error false hook html http json live login message none null pass password prod secret status
+    success test testing text token true unused user username webhook webhooks x-oauth-basic
     """.split()
 )
 _SCHEME: Final = re.compile(rb"[A-Za-z][A-Za-z-]*+ ++")
 _FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
-# `name=value`, `name="value"` or a bare value. The padding of Base64 does not start a value.
-_PARAMETER: Final = re.compile(rb'(?:([\w.-]++)=(?=[^=\s,;&]))?(?:"([^"]*+)"|([^\s,;&]++))')
+# `name=value`, `name="value"`, `"name": "value"` or a bare value. Base64's padding does not start a value.
+_PARAMETER: Final = re.compile(rb'(?:[{"]*+([\w.-]++)(?:=(?=[^=\s,;&])|":\s*+))?(?:"([^"]*+)"|([^\s,;&]++))')
+_PLAIN_LOGIN: Final = re.compile(rb"[\w.@+-]++:")
 # At least 16 characters, or 8 that include a digit. An email address is not a token.
 _TOKEN: Final = re.compile(rb"[^@\s]{16,}+|(?=\D*+\d)[^@\s]{8,}+")
-# Beside a real password, a username must be longer than that to count as a key.
-_KEY: Final = re.compile(rb"[^@\s]{20,}+|(?=\D*+\d)[^@\s]{16,}+")
+# Beside a real password, a username counts as a key if it has 20 letters or digits in a row, or 12
+# characters that include two separate numbers.
+_KEY: Final = re.compile(rb"(?=.*[A-Za-z0-9]{20})[^@\s]++|(?=\D*+\d++\D++\d)[^@\s]{12,}+")
 
 _ESCAPE: Final = re.compile(
     rb"(?:%|\\x)(?P<byte>[0-9a-fA-F]{2})"
     rb"|\\u(?P<utf16>[dD][89abAB][0-9a-fA-F]{2}\\u[0-9a-fA-F]{4}|[0-9a-fA-F]{4})"
+    rb"|\\(?P<octal>[23][0-7]{2})"
     rb"|\\U(?P<utf32>[0-9a-fA-F]{8})"
     rb"|(?P<entity>&#?[0-9A-Za-z]{1,8};)"
     rb"|\\[\\/\"'nrt]|\+|[\xc2\xc3\xc5\xc6\xcb][\x80-\xbf]|\xe2[\x80-\xbf]{2}"
@@ -70,7 +73,7 @@ def find_credentials(secret: str) -> list[bytes]:
     text = value[scheme.end() :] if scheme else value
     if login := _decode_login(text, is_basic=value[:6].lower() == b"basic "):
         return _split_login(login)
-    credentials = []
+    credentials = _split_login(text) if _PLAIN_LOGIN.match(text) else []
     parameters = [match.groups(b"") for match in islice(_PARAMETER.finditer(text), _MAX_PARAMETERS)]
     for name, quoted, bare in parameters:
         parameter = quoted or bare
@@ -112,13 +115,13 @@ def list_forms(credentials: Iterable[bytes]) -> frozenset[bytes]:
     """Return the texts to search for: the ends of the longest credentials, with and without their escapes."""
     return frozenset(
         form
-        for credential in sorted(credentials, key=len, reverse=True)[:_MAX_CREDENTIALS]
+        for credential in sorted(dict.fromkeys(credentials), key=len, reverse=True)[:_MAX_CREDENTIALS]
         for reading in _list_readings(credential[-4 * _MAX_FORM_BYTES :])
         if len(form := reading[-_MAX_FORM_BYTES:].strip()) >= MIN_FRAGMENT_LENGTH
     )
 
 
-def is_distinctive(form: bytes) -> bool:
+def _is_distinctive(form: bytes) -> bool:
     """Return whether a form is unlikely to occur by chance."""
     return len(form) >= MIN_DISTINCTIVE_LENGTH or not form.isascii()
 
@@ -126,7 +129,7 @@ def is_distinctive(form: bytes) -> bool:
 def contains_form(data: bytes, forms: Collection[bytes]) -> bool:
     """Return whether `data` contains one of the results of `list_forms()`, however it is escaped."""
     return bool(forms) and any(
-        form in reading and (is_distinctive(form) or _separate_words(form) in _separate_words(reading))
+        form in reading and (_is_distinctive(form) or _separate_words(form) in _separate_words(reading))
         for reading in _list_readings(data)
         for form in forms
     )
@@ -137,7 +140,7 @@ def _separate_words(text: bytes) -> bytes:
 
 
 def _list_readings(data: bytes) -> list[bytes]:
-    """Return the data as it is, and after each layer of URL, JSON, Python or HTML escapes is removed."""
+    """Return the data as it is, and after each layer of URL, JSON, Python, C or HTML escapes is removed."""
     readings = [data]
     for _ in range(_MAX_ESCAPE_LAYERS):
         reading = _ESCAPE.sub(_unescape, readings[-1])
@@ -154,6 +157,8 @@ def _unescape(match: re.Match[bytes]) -> bytes:
     text = match[kind].decode()
     if kind == "entity":
         return html.unescape(text).encode()
+    if kind == "octal":
+        return bytes([int(text, 8)])
     code = bytes.fromhex(text.replace("\\u", ""))
     if kind == "byte":
         return code

@@ -8,13 +8,7 @@ from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 # A process that only emits events searches no responses.
-lazy from ..secrets.echoes import (
-    MIN_FRAGMENT_LENGTH,
-    contains_form,
-    find_credentials,
-    is_distinctive,
-    list_forms,
-)
+lazy from ..secrets.echoes import MIN_FRAGMENT_LENGTH, contains_form, find_credentials, list_forms
 
 _MAX_NAME_LENGTH: Final = 64
 
@@ -70,10 +64,6 @@ class SecretFragment(NamedTuple):
     raw: bytes
     stripped: tuple[bytes, ...]
     decoded: frozenset[bytes]
-
-    def without_short_forms(self) -> SecretFragment:
-        """Return a copy that does not match a short password, which can equal an ordinary value."""
-        return self._replace(decoded=frozenset(filter(is_distinctive, self.decoded)))
 
 
 def get_secret_fragments(secrets: Collection[str]) -> list[SecretFragment]:

@@ -23,7 +23,8 @@ TENANTS = 500
 _ENTRIES = """INSERT INTO webhooks_app_outboxentry
 (event_id, type, tenant_id, environment, body, occurred_at, recorded_at, dispatched_at, failures)
 SELECT 'evt_' || lpad(n::text, 26, '0'), %(type)s, 'tenant-' || mod(n, %(tenants)s), 'live',
-convert_to(repeat('x', 500), 'UTF8'), %(now)s, %(now)s, %(now)s, 0 FROM generate_series(1, %(count)s) AS n"""
+convert_to('{"data":"' || repeat('x', 489) || '"}', 'UTF8'), %(now)s, %(now)s, %(now)s, 0
+FROM generate_series(1, %(count)s) AS n"""
 _EVENTS = """INSERT INTO webhooks_app_event (public_id, type, tenant_id, environment, occurred_at,
 recorded_at, outbox_alias, outbox_id, fanned_out_at, fan_out_cursor)
 SELECT event_id, type, tenant_id, environment, occurred_at, recorded_at, 'default', id, dispatched_at, 0

@@ -176,7 +176,7 @@ def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
     event = personal(identity_id="ann")
     rows = [make_delivery(each, event) for each in (taking, refusing)]
     record = send(claim(taking, refusing))
-    assert {request.body for request in receiver.requests} == {CANARY}
+    assert {request.body for request in receiver.requests} == {b'{"data":"%b"}' % CANARY}
     job = finished(erase(OPERATOR, identity_id="ann"))
     # The stored body is gone, but a worker still has it in memory.
     assert (job.state, canaries()) == ("running", 0)

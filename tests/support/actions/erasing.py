@@ -16,10 +16,10 @@ CANARY = b"very-personal"
 
 
 def personal(**values) -> Event:
-    """An event with labels whose payload is the canary."""
+    """An event with labels whose data is the canary."""
     event = make_event(**values)
     entry = {name: getattr(event, name) for name in ("identity_id", "subject")}
-    OutboxEntry.objects.filter(pk=event.outbox_id).update(body=CANARY, **entry)
+    OutboxEntry.objects.filter(pk=event.outbox_id).update(body=b'{"data":"%b"}' % CANARY, **entry)
     return event
 
 

@@ -1,6 +1,5 @@
 """Calls to the REST API and the Python API that work on the working tree and on a release."""
 
-import inspect
 import io
 import json
 from typing import Any
@@ -19,13 +18,6 @@ def emit_order(tenant: str, **options: Any) -> Any:
     with transaction.atomic():
         data = {"customer": "Zoë", "tenant": tenant}
         return webhooks_app.emit("order.paid", data, tenant=tenant, owner=("order", "1"), **options)
-
-
-def get_platform_fields() -> dict[str, bool]:
-    """Return the fields that request a platform endpoint. 0.14.0 rejects `platform`, and needs no field."""
-    return (
-        {"platform": True} if "platform" in inspect.signature(webhooks_app.create_endpoint).parameters else {}
-    )
 
 
 def create_key(scope: str = "platform") -> str:

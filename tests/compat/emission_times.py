@@ -5,7 +5,6 @@
 
 import time
 from datetime import datetime, timedelta
-from inspect import signature
 from typing import Any
 
 from django.utils import timezone
@@ -14,11 +13,6 @@ from .client import Api
 from .waiting_work import emit
 
 BACKDATING = timedelta(hours=1)
-
-
-def by_emission(function: Any) -> dict[str, bool]:
-    """Return the argument that the releases up to 0.14.0 need to select by the time of emission."""
-    return {"emitted": True} if "emitted" in signature(function).parameters else {}
 
 
 def fill_database(project: Any) -> dict[str, str]:
@@ -31,7 +25,7 @@ def fill_database(project: Any) -> dict[str, str]:
     project.create("backdated", {"policy_overrides": {"waits": []}})
     emit("backdated", "failed", occurred_at=since - BACKDATING)
     project.deliver()
-    start_recovery(SYSTEM_ACTOR, since=since, enable=False, total=1, **by_emission(start_recovery))
+    start_recovery(SYSTEM_ACTOR, since=since, enable=False, total=1)
     return {"limited_id": limited["id"]}
 
 
@@ -46,7 +40,7 @@ def fill_outbox() -> None:
     emit("imported", "selected", occurred_at=occurred_at)
     as_of = read_time_between_events()
     emit("imported", "after", occurred_at=occurred_at)
-    selection = Selection(["order.paid"], since, tenant_id="imported", as_of=as_of, **by_emission(Selection))
+    selection = Selection(["order.paid"], since, tenant_id="imported", as_of=as_of)
     start_withdrawal(SYSTEM_ACTOR, selection)
 
 

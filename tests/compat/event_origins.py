@@ -14,7 +14,7 @@ from django.utils import timezone
 
 import webhooks_app
 
-from .client import Api, create_key, get_platform_fields
+from .client import Api, create_key
 from .waiting_work import emit
 
 ENDPOINTS = {
@@ -61,7 +61,7 @@ def fill_database(project: Any) -> dict[str, Any]:
     rename_group(1, "first-older")
     rename_group(2, "second-only")
     url = f"http://hooks.customer.com:{os.environ['COMPAT_PORT']}/platform"
-    project.api("POST", "webhooks", {"url": url, "events": ["reminder.due"], **get_platform_fields()})
+    project.api("POST", "webhooks", {"url": url, "events": ["reminder.due"], "platform": True})
     key = create_key("tenant:creator")
     reminders = {"tenant": create_reminder(key), "platform": create_reminder(project.key)}
     project.api("PATCH", f"webhooks/{ids['erased']}", {"enabled": False})

@@ -24,12 +24,11 @@ RELEASES = {
     "0.13.0": "3ab9d36d",
     "0.14.0": "33cd14be",
     "0.15.0": "4d8ea25b",
+    "0.15.1": "ca8ea89f",
 }
 # The release that the working tree is compared with, and that it can be rolled back to. A patch release keeps
 # that of its series.
-PREVIOUS_RELEASE = "0.14.0"
-# The settings with which a release emits one model event for each row and transaction.
-MODEL_EVENT_SETTINGS = {"0.14.0": {"DEFER_MODEL_EVENTS": True}}
+PREVIOUS_RELEASE = "0.15.1"
 
 
 def extract_release(version: str, directory: Path) -> None:

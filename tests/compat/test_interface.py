@@ -13,69 +13,7 @@ from .releases import DATA, PREVIOUS_RELEASE, run_module
 
 # Patterns of the deliberate differences, by kind. Each needs an upgrade step in the changelog, unless it
 # breaks no caller.
-ACCEPTED: dict[str, list[str]] = {
-    "python": [
-        "webhooks_app.core.faults.* was removed",
-        "webhooks_app.destinations.broker.* was removed",
-        "webhooks_app.net.replies.* was removed",
-        "webhooks_app.net.streams.* was removed",
-        "webhooks_app.receiving.* was removed",
-        "webhooks_app.sources.* was removed",
-        "webhooks_app.agents.mcp.Refusal lost: attribute told",
-        "webhooks_app.exceptions.* lost: attribute told",
-        "webhooks_app.inbound.InboundWebhook.__init__ lost: id=''",
-        "webhooks_app.testing.CapturedEvents.note was removed",
-        "webhooks_app.defer_model_events was removed",
-        "webhooks_app.connect_model lost: *absolute_urls*",
-        "webhooks_app.connect_model lost: *include_set_null*",
-        "webhooks_app.connect_model lost: include_children=None",
-        "webhooks_app.connect_model lost: include_many_to_many=None",
-        "webhooks_app.connect_model lost: include_proxies=None",
-        "webhooks_app.topics.Record lost: attribute previous_id",
-        "webhooks_app.topics.Record.__init__ lost: *previous_id*",
-        "webhooks_app.topics.Record.__init__ lost: is_skipped at 10",
-        "webhooks_app.*recover_all lost: *emitted*",
-        "webhooks_app.*withdraw_events lost: *emitted*",
-        "webhooks_app.repairs.* lost: *left_out*",
-        "webhooks_app.repairs.Withdrawal.__init__ lost: unmatched_types at 8",
-    ],
-    "commands": [
-        "webhooks_advance_sequences lost: --delivery-keys *",
-        "webhooks_recover lost: --emitted *",
-        "webhooks_withdraw lost: --emitted *",
-    ],
-    "settings": [
-        "DEFER_MODEL_EVENTS was removed",
-        "IMPLICIT_MODEL_EVENTS was removed",
-        "KEEP_LATEST_RESPONSE was removed",
-        "PIN_SNAPSHOT_ENDPOINTS was removed",
-        "POLICY_PROTOCOLS was removed",
-        "SUBJECTS_AS_OWNERS was removed",
-    ],
-    "tasks": ["webhooks_app.deliver was removed", "webhooks_app.run_jobs lost: accepts [12] arguments"],
-    "urls": [
-        "webhooks_app:attempt was removed",
-        "webhooks_app:audit was removed",
-        "webhooks_app:deliveries was removed",
-        "webhooks_app:deliveries-retry was removed",
-        "webhooks_app:delivery was removed",
-        "webhooks_app:event was removed",
-        "webhooks_app:event-types was removed",
-        "webhooks_app:events was removed",
-        "webhooks_app:events-batch was removed",
-        "webhooks_app:job was removed",
-        "webhooks_app:jobs was removed",
-        "webhooks_app:webhook was removed",
-        "webhooks_app:webhook-attempts was removed",
-        "webhooks_app:webhook-deliveries was removed",
-        "webhooks_app:webhook-missed was removed",
-        "webhooks_app:webhook-recover was removed",
-        "webhooks_app:webhook-rotate was removed",
-        "webhooks_app:webhooks was removed",
-        "webhooks_app:webhooks-health was removed",
-        "webhooks_app:webhooks-match was removed",
-    ],
-}
+ACCEPTED: dict[str, list[str]] = {}
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.databases import made
 
-from .releases import PREVIOUS_RELEASE, ROOT, run_module
+from .releases import ROOT, run_module
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
@@ -33,12 +33,3 @@ def test_previous_release_uses_and_ends_new_links(run: Callable[..., Any], previ
     links = run(ROOT)
     assert run(previous_release, links) == {"opened": CREATORS, "sessions": CREATORS, "remaining": ["python"]}
     assert run(ROOT, links)["sessions"] == ["python"]
-
-
-@pytest.mark.skipif(PREVIOUS_RELEASE != "0.14.0", reason="Later releases store a link's creator.")
-def test_link_without_a_creator_does_not_outlive_the_creators_access(
-    run: Callable[..., Any], previous_release: Path
-):
-    links = run(previous_release)
-    assert run(ROOT, links) == {"opened": [], "sessions": [], "remaining": []}
-    assert run(previous_release, links) == {"opened": [], "sessions": [], "remaining": []}

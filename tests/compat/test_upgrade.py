@@ -41,9 +41,7 @@ since_0_8 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.8.0/sqlite")
 since_0_9 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.9.0/sqlite") :], indirect=True)
 since_0_10 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.10.0/sqlite") :], indirect=True)
 since_0_14 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.14.0/sqlite") :], indirect=True)
-since_0_15 = pytest.mark.parametrize(
-    "upgrade", [case for case in CASES[CASES.index("0.15.0/sqlite") :] if "0.14.0" not in case], indirect=True
-)
+since_0_15 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.15.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -133,7 +131,7 @@ def test_migrations_keep_every_stored_value(upgrade):
     for table, rows in upgrade.before.items():
         for row in rows:
             is_stall = table == "pipelinelock" and row["name"].startswith("unread:")
-            if is_stall and upgrade.mode != "rolled-back":
+            if is_stall:
                 assert upgrade.after["topicsubscription"][0]["unread_since"]
                 continue
             values = {name: row[name] for name in row if (table, name) not in DROPPED_COLUMNS}

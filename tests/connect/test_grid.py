@@ -11,35 +11,15 @@ from itertools import cycle
 
 import pytest
 
-from tests.connect.grid.cells import CELLS, SUPPRESSIONS, Cell
+from tests.connect.grid.cells import CELLS, SUPPRESSIONS
 from tests.connect.grid.records import Outcome, read_record, run_cells
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
 IS_FULL = os.environ.get("GRID") == "full"
 SAMPLE_SIZE = 800
-EMPTY = {"name": "new", "related": None}
-OLD_EMPTY = {"name": "old", "related": None}
-CREATED = ["created", "acme", {"name": "new"}]
-LOST_TENANT = [["deleted", "stored"], ["created", None]]
-STORED = {"name": "new", "related": {"id": 1, "name": "new", "items": []}}
-REPORTED_FAULTS = {
-    Cell("reverse one-to-one", *values): events
-    for *values, events in [
-        ("saved afterwards", "create", "admin", "children", ("related",), [["created", "acme", STORED]]),
-        ("saved afterwards", "create", "atomic", "children", ("related",), [["created", "acme", STORED]]),
-        ("saved afterwards", "create", "admin", "children", (), [["created", "acme", STORED]]),
-        ("deleted", "update", "autocommit", "serializer", (), [["updated", "acme", EMPTY]]),
-        ("deleted", "update", "autocommit", "children", (), [["updated", "acme", EMPTY]]),
-        ("deleted", "update", "autocommit", "condition", (), []),
-        ("unsaved", "create", "admin", "serializer", ("related",), [["created", "acme", EMPTY]]),
-        ("deleted", "delete", "autocommit", "children", (), [["deleted", "acme", OLD_EMPTY]]),
-        ("deleted", "delete", "autocommit", "linked children", (), [["deleted", "acme", OLD_EMPTY]]),
-        ("deleted", "update", "autocommit", "closing condition", (), [["deleted", "acme", {"name": "old"}]]),
-        ("saved afterwards", "create", "admin", "condition with attribute", ("related",), [CREATED]),
-        ("saved afterwards", "create", "atomic", "condition with attribute", ("related",), [CREATED]),
-    ]
-}
+# The events of the cells that differ from the previous release.
+REPORTED_FAULTS = {}
 
 
 @pytest.fixture(scope="module")
@@ -54,38 +34,8 @@ def record():
     return read_record() | {cell: Outcome(None, events) for cell, events in REPORTED_FAULTS.items()}
 
 
-@pytest.mark.parametrize("cell", REPORTED_FAULTS, ids=lambda cell: ", ".join([*cell[1:5], *cell.options]))
-def test_reported_fault(outcomes, cell):
-    assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
-
-
-def list_own_events(outcome):
-    """Omit the events of the customer "other", which an operation can also affect."""
-    return [event for event in outcome.events if event[2]["name"] != "other"]
-
-
-def agrees(cell, outcome, recorded):
-    """The release neither reported a change of tenant, nor merged a deletion with the changes before it."""
-    if outcome == recorded:
-        return True
-    if outcome.error not in (None, recorded.error):
-        return False
-    events = list_own_events(outcome)
-    if cell.operation == "delete" and cell.caller != "autocommit":
-        return [action for action, _, _ in events] == ["deleted"]
-    if outcome.error and not recorded.events and [event[:2] for event in events] == LOST_TENANT:
-        return "tenant" in cell.reader and cell.state.startswith("deleted")  # The save fails afterwards.
-    last_states = [
-        [(tenant, data["name"]) for _, tenant, data in each[-1:]]
-        for each in (events, list_own_events(recorded))
-    ]
-    return "tenant" in cell.reader and last_states[0] == last_states[1]
-
-
 def test_every_cell_has_its_recorded_outcome(outcomes, record):
-    assert {
-        cell: outcome for cell, outcome in outcomes.items() if not agrees(cell, outcome, record[cell])
-    } == {}
+    assert {cell: outcome for cell, outcome in outcomes.items() if outcome != record[cell]} == {}
 
 
 def test_transaction_has_one_event_for_each_row_and_tenant(outcomes):

@@ -4,7 +4,6 @@ A result is one line of text, with the operation's events and the class of its e
 """
 
 import json
-import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -25,9 +24,6 @@ class Operation(NamedTuple):
 
 
 Results = Mapping[Operation, str]
-
-# The previous release emitted `updated` for a row that moved. Statement 2 checks the two events.
-_MOVE = re.compile(r"deleted for (\w+) [^;]+; created for (?!\1 )")
 
 
 def format_event(action: str, tenant: str | None, data: Mapping[str, object]) -> str:
@@ -72,7 +68,7 @@ def compare(results: Results, record: Results, changed: Results) -> Iterator[tup
             yield operation, "It is not recorded. Run `tests.ecosystem.regenerate`."
         elif operation not in results:
             yield operation, "It is recorded, but did not run."
-        elif expected[operation] not in (results[operation], _MOVE.sub("updated for ", results[operation])):
+        elif expected[operation] != results[operation]:
             yield (
                 operation,
                 f"It differs.\n    expected: {expected[operation]}\n    got: {results[operation]}",

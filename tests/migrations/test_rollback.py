@@ -8,14 +8,12 @@ import psycopg
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import connections
-from django.utils.timezone import now
 
 from tests.migrations.rows import insert
 from tests.support.databases import ALIAS, APP, SQUASHED, Database, migrations
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app.migrations._rollback import DISCARD_VARIABLE, LAST_RELEASED_MIGRATION, PREVIOUS_RELEASE
-from webhooks_app.models import Job, ListenerCall
 
 from .statements import collected
 
@@ -59,33 +57,6 @@ def test_deeper_rollback_stops_before_it_changes_anything(
 
     monkeypatch.setenv(DISCARD_VARIABLE, "1")
     call_command("migrate", APP, target, database=ALIAS, verbosity=0, **options)
-    assert sqlite.list_applied() < applied
-
-
-def test_rollback_stops_while_work_would_be_lost(sqlite: Database, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.delenv(DISCARD_VARIABLE)
-    sqlite.migrate()
-    applied = sqlite.list_applied()
-    calls = ListenerCall.objects.using(ALIAS)
-    jobs = Job.objects.using(ALIAS)
-
-    def roll_back() -> None:
-        call_command("migrate", APP, LAST_RELEASED_MIGRATION, database=ALIAS, verbosity=0)
-
-    calls.create(listener="shop.events.notify", event_id="evt_1", endpoint_count=1, created_at=now())
-    with pytest.raises(CommandError, match=f"on_event.*{DISCARD_VARIABLE}=1"):
-        roll_back()
-    calls.all().delete()
-
-    # The previous release would skip this job's backdated events. It runs its own job as before.
-    jobs.create(public_id="job_new", kind=Job.Kind.RECOVER, params={"by_emission": True}, created_at=now())
-    jobs.create(public_id="job_old", kind=Job.Kind.RECOVER, created_at=now())
-    with pytest.raises(CommandError, match=f"job_new.*{DISCARD_VARIABLE}=1"):
-        roll_back()
-    assert sqlite.list_applied() == applied
-
-    jobs.filter(public_id="job_new").update(state=Job.State.SUCCEEDED)
-    roll_back()
     assert sqlite.list_applied() < applied
 
 

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.compat.releases import MODEL_EVENT_SETTINGS, PREVIOUS_RELEASE, ROOT, environment, extract_release
+from tests.compat.releases import PREVIOUS_RELEASE, ROOT, environment, extract_release
 
 from .cells import CELLS
 
@@ -25,9 +25,9 @@ class Outcome(NamedTuple):
     events: list
 
 
-def run_cells(cells, source=ROOT, settings=None):
+def run_cells(cells, source=ROOT):
     """Return the outcome of each cell with the `webhooks_app` package in the directory `source`."""
-    variables = environment(database_url="sqlite://:memory:", settings=json.dumps(settings or {}))
+    variables = environment(database_url="sqlite://:memory:")
     variables["DJANGO_SETTINGS_MODULE"] = "tests.connect.grid.settings"
     command = [sys.executable, "-m", "tests.connect.grid"]
     output = subprocess.check_output(command, cwd=source, env=variables, input=json.dumps(cells), text=True)
@@ -63,7 +63,7 @@ def read_record():
 def main():
     with tempfile.TemporaryDirectory() as directory:
         extract_release(PREVIOUS_RELEASE, Path(directory))
-        outcomes = run_cells(CELLS, Path(directory), MODEL_EVENT_SETTINGS.get(PREVIOUS_RELEASE))
+        outcomes = run_cells(CELLS, Path(directory))
     for path in DATA.glob("*.txt"):
         path.unlink()
     write_record(outcomes)

@@ -10,7 +10,6 @@ from django.conf import settings
 from django.test import override_settings
 
 import webhooks_app
-from tests.compat.client import get_platform_fields
 from tests.support.net.receiver import Receiver
 
 TIMEOUT_SECONDS = 60
@@ -28,7 +27,7 @@ def receive(event_types, **options):
         }
         with override_settings(WEBHOOKS=settings.WEBHOOKS | network):
             url = f"http://hooks.customer.com:{receiver.port}/in"
-            webhooks_app.create_endpoint(url, event_types, **get_platform_fields(), **options)
+            webhooks_app.create_endpoint(url, event_types, platform=True, **options)
             yield receiver
 
 

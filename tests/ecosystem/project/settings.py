@@ -5,7 +5,6 @@ import os
 
 import environ
 
-from tests.compat.releases import MODEL_EVENT_SETTINGS
 from tests.ecosystem.packages import PACKAGES
 
 PACKAGE = os.environ["PACKAGE"]
@@ -74,7 +73,6 @@ WEBHOOKS = {
     "MASTER_KEYS": [base64.b64encode(b"master key for the tests: 32 B..").decode()],
     "TESTING": True,
     "QUEUE": "poll",
-    **MODEL_EVENT_SETTINGS.get(RELEASE, {}),
 }
 
 globals().update(_package_settings)

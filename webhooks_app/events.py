@@ -263,7 +263,7 @@ def _build_retention_lookup(using: str | None) -> RetentionLookup:
     @cache
     def get_days(tenant_id: str | None) -> int:
         try:
-            return load_retention_days(settings.DATABASE, tenant_id)
+            return load_retention_days(tenant_id)
         except DatabaseError, InterfaceError:
             if (using or settings.EMIT_DATABASE or settings.DATABASE) == settings.DATABASE:
                 raise

@@ -98,7 +98,7 @@ def _remove_access_and_endpoints(actor: Actor, tenant_id: str) -> dict[str, int]
     endpoints = list(_select_endpoints(tenant_id))
     for endpoint in endpoints:
         # Deleting the endpoint would report its pending deliveries as failures.
-        withdraw_pending(current().DATABASE, endpoint.pk)
+        withdraw_pending(endpoint.pk)
         with suppress(NotFound):  # A concurrent request has deleted it.
             delete_endpoint(actor, endpoint)
     return {

@@ -191,7 +191,7 @@ def test_crash_at_any_statement_neither_loses_nor_repeats_an_event():
 
         try:
             with connection.execute_wrapper(crash):
-                run_batch("default", job.pk)
+                run_batch(job.pk)
         except Crash:
             connection.close()
             Job.objects.update(claimed_until=None)
@@ -321,12 +321,12 @@ def test_failed_job_is_reported_and_can_be_resumed(subscribed, monkeypatch, resu
     with monkeypatch.context() as patch:
         patch.setattr(steps, "save_params", None)
         assert counts(finished(job)) == ("failed", 5, 2, 0)
-    problem = find_problems("default", timezone.now())["check_broadcasts broadcasts"]
+    problem = find_problems(timezone.now())["check_broadcasts broadcasts"]
     assert f"{job.public_id} failed (TypeError) after 2 of 5 tenants" in str(problem.section)
     resume(job)
     assert (counts(finished(job)), get_recipients()) == (("succeeded", 5, 5, 0), TENANTS)
     assert all(b'"version":7' in bytes(row.body) for row in OutboxEntry.objects.all())
-    assert "check_broadcasts broadcasts" not in find_problems("default", timezone.now())
+    assert "check_broadcasts broadcasts" not in find_problems(timezone.now())
     with pytest.raises(Conflict):
         steps.resume_broadcast(OPERATOR, job)
 

@@ -122,7 +122,7 @@ def test_batch_reads_only_the_newest_events():
         cursor.execute("ANALYZE webhooks_app_event")
     job = start()
     with explained(analyze=True) as plans:
-        steps.BroadcastSteps().find_batch("default", job)
+        steps.BroadcastSteps().find_batch(job)
     assert plans.most_read("webhooks_app_event") < 2_000
 
 

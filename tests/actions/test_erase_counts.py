@@ -116,7 +116,7 @@ def test_job_that_is_killed_again_and_again_counts_exactly(criteria):
             connections["default"].execute_wrapper(die),
             connections["second"].execute_wrapper(die),
         ):
-            run_batch("default", job.pk)
+            run_batch(job.pk)
         job.refresh_from_db()
         if job.state not in ACTIVE_STATES:
             break

@@ -97,10 +97,10 @@ def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
     update_endpoint(OPERATOR, endpoint, {"url": URL + "/new", "retarget_pending": True})
     job = Job.objects.get()
     # The first batch reads all pending deliveries once, to find the oldest.
-    job.cursor = RetryNowSteps().find_batch("default", job).cursor
+    job.cursor = RetryNowSteps().find_batch(job).cursor
     for _ in range(2):
         with explained(analyze=True) as plans:
-            portion = RetryNowSteps().find_batch("default", job)
+            portion = RetryNowSteps().find_batch(job)
         assert len(portion.rows) == BATCH_SIZE
         # A scan of the global index also reads the other endpoint's rows.
         assert plans.most_read(DELIVERY) <= 2 * BATCH_SIZE

@@ -42,7 +42,7 @@ def test_imported_events_are_not_read_for_each_page_or_batch(api):
 
     with explained(analyze=True) as plans:
         page = client.get("/events", {"until": "2d", "limit": 10}).json()
-        batch = RecoverSteps().find_batch("default", job)
+        batch = RecoverSteps().find_batch(job)
 
     assert (len(page["data"]), len(batch.rows)) == (10, 500)
     assert plans.most_read(Event._meta.db_table) < ROWS / 5

@@ -70,7 +70,7 @@ def test_recovery_batch_plan(endpoint: Endpoint):
     Job.objects.filter(pk=job.pk).update(cursor=job.params["last"] - EVENTS // 2)
     job.refresh_from_db()
     with explained(analyze=True) as plans:
-        portion = RecoverSteps().find_batch("default", job)
+        portion = RecoverSteps().find_batch(job)
     assert len(portion.rows) == (48 if endpoint.tenant_id == "few" else BATCH_SIZE)
     bounded(plans, key_ranges.INITIAL_RANGE_SIZE * key_ranges.GROWTH_FACTOR)
 

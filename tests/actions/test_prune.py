@@ -279,7 +279,7 @@ def test_scan_stops_at_recent_rows(django_assert_max_num_queries):
     row = make_endpoint()
     for _ in range(30):
         make_delivery(row, state=DELIVERED)
-    update_totals("default")
+    update_totals()
     with django_assert_max_num_queries(73):
         prune(batch=5)
 
@@ -357,7 +357,7 @@ def test_short_period_of_one_tenant_does_not_scan_the_deliveries_of_others():
     for _ in range(60):
         ended(endpoint, event_age=5, end_age=5)
     ended(make_endpoint(tenant_id="short"), event_age=2, end_age=2)
-    update_totals("default")
+    update_totals()
     batches = []
     assert prune(batch=2, on_progress=batches.append) == PruneResult(
         events=1, deliveries=1, attempts=2, outbox=1

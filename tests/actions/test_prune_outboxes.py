@@ -38,7 +38,7 @@ def test_other_outboxes_are_pruned(alias, batch, network):
         prune(now=later, batch=batch)
     assert list(Event.objects.all()) == [far]
     assert not OutboxEntry.objects.exists()
-    assert load_state("default").failing_since is not None
+    assert load_state().failing_since is not None
     Event.objects.update(outbox_alias="second")
     assert prune(now=later).events == 1
     assert not OutboxEntry.objects.using("second").exists()

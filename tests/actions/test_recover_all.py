@@ -230,14 +230,14 @@ def test_a_downtime_is_kept_while_only_backdated_events_are_missed(since, send, 
     send(occurred_at=since - timedelta(days=10))
     endpoints.update(endpoint, enabled=True)
     wait(hours=1)
-    delete_settled_downtimes("default")
+    delete_settled_downtimes()
 
     assert recover_all(since=since, dry_run=ending != "recovered").deliveries == 1
     if ending == "dismissed":
         endpoints.dismiss_missed(endpoint)
     elif ending == "too old":
         wait(days=21)
-    delete_settled_downtimes("default")
+    delete_settled_downtimes()
     assert not Downtime.objects.exists()
 
 

@@ -92,7 +92,7 @@ def test_the_recover_button_finds_an_event_with_any_date(wait, offset):
     endpoint = endpoints.update(endpoint, enabled=True)
     make_delivery(endpoint, Event.objects.get(), state="exhausted")
 
-    offer = build_recovery_offer(load_account("default", endpoint, timezone.now()))
+    offer = build_recovery_offer(load_account(endpoint, timezone.now()))
 
     assert offer.total == finished(recover(OPERATOR, endpoint, since=offer.since)).done == 1
 
@@ -189,7 +189,7 @@ def test_a_backdated_event_that_was_never_queued_counts_as_missed(wait, tenant_i
     wait(seconds=0)
     endpoint = endpoints.update(endpoint, enabled=is_enabled)
 
-    offer = build_recovery_offer(load_account("default", endpoint, timezone.now()))
+    offer = build_recovery_offer(load_account(endpoint, timezone.now()))
 
     endpoint = endpoints.update(endpoint, enabled=True)
     assert offer.total == finished(recover(OPERATOR, endpoint, since=offer.since)).done == 4
@@ -204,6 +204,6 @@ def test_a_backdated_event_does_not_extend_the_recovery_to_older_events(wait):
     wait(seconds=0)
     endpoint = endpoints.update(endpoint, enabled=True)
 
-    offer = build_recovery_offer(load_account("default", endpoint, timezone.now()))
+    offer = build_recovery_offer(load_account(endpoint, timezone.now()))
 
     assert offer.total == finished(recover(OPERATOR, endpoint, since=offer.since)).done == 1

@@ -145,7 +145,7 @@ def test_erased_event_is_not_sent(endpoint, receiver):
 
 def test_unreachable_outbox(endpoint, monkeypatch):
     row = make_delivery(endpoint)
-    monkeypatch.setattr(resend_module.manual, "send_now", lambda alias, key: ManualResult(None, PENDING))
+    monkeypatch.setattr(resend_module.manual, "send_now", lambda key: ManualResult(None, PENDING))
     with pytest.raises(ActionError) as caught:
         resend(OPERATOR, row)
     assert caught.value.code == "unavailable"

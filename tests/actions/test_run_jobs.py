@@ -78,7 +78,7 @@ def test_a_job_is_done_in_batches():
     assert counts(one_batch(job)) == ("running", 8, 6, 0)
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
     assert job.created_at <= job.started_at <= job.finished_at
-    assert not run_batch("default", job.pk)
+    assert not run_batch(job.pk)
 
 
 @pytest.mark.once
@@ -98,7 +98,7 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     job.refresh_from_db()
     assert (counts(job), queued()) == (("running", 8, 3, 0), 3)
     # After the claim expires, the next worker resumes from the same cursor.
-    assert not run_batch("default", job.pk)
+    assert not run_batch(job.pk)
     assert not run_jobs()
     Job.objects.update(claimed_until=timezone.now() - DAY)
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
@@ -109,15 +109,15 @@ def test_worker_with_an_expired_claim_writes_nothing(monkeypatch):
     job = recovery(endpoint_with_dead(8))
     find_batch = recover_module.RecoverSteps.find_batch
 
-    def slow_find_batch(self, alias, claimed):
-        portion = find_batch(self, alias, claimed)
+    def slow_find_batch(self, claimed):
+        portion = find_batch(self, claimed)
         monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", find_batch)
         Job.objects.update(claimed_until=timezone.now() - DAY)
         assert counts(one_batch(job)) == ("running", 8, 3, 0)
         return portion
 
     monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", slow_find_batch)
-    assert run_batch("default", job.pk)
+    assert run_batch(job.pk)
     assert queued() == 3
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
 
@@ -135,9 +135,9 @@ def test_owners_are_served_round_robin(monkeypatch):
     order = []
     find_batch = recover_module.RecoverSteps.find_batch
 
-    def record_call(self, alias, job):
+    def record_call(self, job):
         order.append(job.tenant_id)
-        return find_batch(self, alias, job)
+        return find_batch(self, job)
 
     monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", record_call)
     rows = [endpoint_with_dead(5, "big") for _ in range(3)] + [endpoint_with_dead(5, "small")]
@@ -153,7 +153,7 @@ def test_owner_with_many_jobs_cannot_starve_others(monkeypatch):
     for _ in range(5):
         recovery(many)
     last = recovery(one)
-    assert last.pk in run_jobs_module._get_next_jobs("default")
+    assert last.pk in run_jobs_module._get_next_jobs()
     run_jobs()
     assert not Job.objects.exclude(state="succeeded").exists()
 
@@ -200,7 +200,7 @@ def test_transient_database_error_does_not_fail_the_job(monkeypatch):
 
     with monkeypatch.context() as patch:
         patch.setattr(recover_module.RecoverSteps, "find_batch", locked)
-        assert run_batch("default", job.pk)
+        assert run_batch(job.pk)
     job.refresh_from_db()
     assert (job.state, job.error) == ("running", "")
     Job.objects.update(claimed_until=None)
@@ -220,9 +220,9 @@ def test_a_running_job_is_cancelled_between_batches(monkeypatch):
     one_batch(job)
     find_batch = recover_module.RecoverSteps.find_batch
 
-    def interrupted(self, alias, claimed):
+    def interrupted(self, claimed):
         assert cancel_job(OPERATOR, job).state == "running"
-        return find_batch(self, alias, claimed)
+        return find_batch(self, claimed)
 
     monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", interrupted)
     assert counts(one_batch(job)) == ("cancelled", 8, 3, 0)

@@ -45,7 +45,7 @@ def suspended_names(owners: dict[str, Endpoint]) -> list[str]:
 
 def rejection_code(endpoint: Endpoint) -> str | None:
     try:
-        check_not_suspended(ALIAS, endpoint)
+        check_not_suspended(endpoint)
     except Conflict as rejected:
         return rejected.code
     return None

@@ -103,7 +103,7 @@ def test_count_includes_what_the_page_of_the_endpoint_has_counted(monkeypatch, t
         )
     for hours in (3, 2, 1):
         make_event(age=timedelta(hours=hours), type="user.created")
-    account = load_account("default", Endpoint.objects.get(), timezone.now())
+    account = load_account(Endpoint.objects.get(), timezone.now())
 
     job = recovery.recover(OPERATOR, endpoint, since=account.missed_since)
 

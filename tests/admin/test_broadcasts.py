@@ -23,7 +23,7 @@ def test_failed_broadcast_is_shown_and_resumed(admin_client, settings):
     assert "0 of 1 tenants got an event" in page
     assert "resume_selected" in page
     assert "Private" not in page
-    assert f"{job.public_id} failed" in str(build_overview("default").findings)
+    assert f"{job.public_id} failed" in str(build_overview().findings)
 
     form = {"action": "resume_selected", "_selected_action": job.pk}
     admin_client.post(reverse("admin:webhooks_app_job_changelist"), form)

@@ -257,7 +257,7 @@ def test_tenant_table_still_applies(db, settings, class_name):
     inline.fan_out()
     assert Event.objects.get().partner_id == "umbrella"
     assert Delivery.objects.get().endpoint == partner_endpoint
-    assert load_retention("default").days("2") == load_retention_days("default", "2") == 7
+    assert load_retention().days("2") == load_retention_days("2") == 7
 
 
 @pytest.mark.parametrize(

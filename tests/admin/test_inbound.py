@@ -93,7 +93,7 @@ def test_waiting_event_is_retried_now_and_still_counts_as_failing(boss):
     event = make_failing(tenant_id="acme")
     assert "Action completed for 1 item." in act(boss, "process_selected", event)
     assert listed(boss, "inboundevent", state="failing") == [event.pk]
-    (claimed,) = claim_events("default", 4)
+    (claimed,) = claim_events(4)
     assert (claimed.pk, claimed.attempts) == (event.pk, 10)
     entry = AuditEntry.objects.get()
     assert (entry.action, entry.tenant_id) == ("inbound_event.processed_again", "acme")
@@ -101,7 +101,7 @@ def test_waiting_event_is_retried_now_and_still_counts_as_failing(boss):
 
 def test_event_that_a_worker_holds_is_left_alone(boss):
     make_failing(next_at=timezone.now() - timedelta(seconds=1))
-    (claimed,) = claim_events("default", 4)
+    (claimed,) = claim_events(4)
     before = InboundEvent.objects.values().get()
     assert "1 event is already due or being processed" in act(boss, "process_selected", claimed)
     assert InboundEvent.objects.values().get() == before

@@ -105,7 +105,7 @@ def test_event_is_listed(api, admin_client, fail_on_the_due_day, tenant_id):
     for query in ({"since": since}, {"period": "24h"}):
         page = admin_client.get(reverse("admin:webhooks_app_delivery_changelist"), query)
         assert [row.event.public_id for row in page.context["cl"].result_list] == [event_id]
-    failed = list_newest_failed(ALIAS, endpoint, later(days=-1), later(), limit=10)
+    failed = list_newest_failed(endpoint, later(days=-1), later(), limit=10)
     assert [row.event.public_id for row in failed] == [event_id]
     assert list(count_recoverable_since(OPERATOR, endpoint, [later(days=-1), later(days=-6)]).values()) == [
         1,
@@ -156,7 +156,7 @@ def test_event_that_expires_with_its_retention_period_is_missed(api, receiver, w
     client = api("platform")
     path = f"/webhooks/{endpoint.public_id}"
     account = account_of(endpoint)
-    assert (account.missed, account.recoverable, count_undelivered(ALIAS, db_now(ALIAS)).missed) == (1, 0, 1)
+    assert (account.missed, account.recoverable, count_undelivered(db_now(ALIAS)).missed) == (1, 0, 1)
     assert list_event_ids(client, f"{path}/missed") == [ref.id]
     assert list_event_ids(client, f"{path}/missed", since=format_time(days=-1)) == [ref.id]
     assert client.post(f"{path}/recover", {"since": format_time(days=-1)}).json()["total"] == 0

@@ -202,9 +202,7 @@ def test_queueing_past_events_requires_event_permission(mine: Api, reader: Api) 
 def test_resend_requires_event_permission(mine: Api, reader: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = rows.endpoint(events=["*"])
     calls: list[int] = []
-    monkeypatch.setattr(
-        manual, "send_now", lambda alias, pk: calls.append(pk) or manual.ManualResult(None, "")
-    )
+    monkeypatch.setattr(manual, "send_now", lambda pk: calls.append(pk) or manual.ManualResult(None, ""))
     message = rows.delivery(endpoint, retained_event("message.received"), state="exhausted")
     plain = rows.delivery(endpoint, retained_event("order.paid"), state="exhausted")
     path = f"/deliveries/{message.public_id}/resend"

@@ -293,7 +293,7 @@ def test_inline_queue_leaves_its_work_pending(django_capture_on_commit_callbacks
 def test_job_does_not_fail_in_a_web_process():
     job = rows.job(rows.endpoint(tenant_id="acme"))
     with override(EVENT_CLASSES=INVALID), pytest.raises(ConfigurationError, match="EVENT_CLASSES"):
-        run_batch("default", job.pk)
+        run_batch(job.pk)
     assert Job.objects.get().state == job.state
 
 

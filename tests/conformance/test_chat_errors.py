@@ -139,7 +139,7 @@ def test_every_documented_error(urls: Any, consumer: Consumer, emit: Any, clock:
         endpoint = endpoints.get(endpoint)
         row = Delivery.objects.get(endpoint=endpoint)
         assert (row.state, endpoint.state.enabled) == result, response
-        cause = load_account("default", endpoint, now()).explain()
+        cause = load_account(endpoint, now()).explain()
         assert (cause.fixed_by, words in f"{cause.message} {cause.fix}") == (party, True), response
         assert {"workflow": "Teams"}.get(service, service.title()) in cause.message
         details.add(endpoint.attempts.get().detail)
@@ -154,7 +154,7 @@ def test_chat_url_with_another_format(urls: Any, consumer: Consumer, emit: Any, 
     responses = {"slack": respond(400, "no_text"), "discord": discord(400, 50006)}
     consumer.answer(responses.get(service, respond(400, "Summary or Text is required.")))
     emit()
-    cause = load_account("default", endpoints.get(endpoint), now()).explain()
+    cause = load_account(endpoints.get(endpoint), now()).explain()
     assert (delivery().state, cause.fixed_by, "format" in cause.fix) == ("failed_permanent", "receiver", True)
 
 
@@ -199,7 +199,7 @@ def test_deleted_webhook_is_not_called_and_its_events_are_recoverable(
         clock.advance(hours=1)
         tick()
     assert len(consumer.requests) == 1
-    assert load_account("default", endpoints.get(endpoint), now()).missed == 3
+    assert load_account(endpoints.get(endpoint), now()).missed == 3
     client.force_login(django_user_model.objects.create_superuser("admin@acme"))
     page = client.get(reverse("webhooks_portal:webhook", args=[endpoint.public_id])).content.decode()
     assert ("no longer accepts messages" in page, "410" in page.split("<h2>")[1][:300]) == (True, False)

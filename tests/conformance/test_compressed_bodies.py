@@ -180,7 +180,7 @@ def test_undecodable_body_waits_as_a_failure_of_ours(consumer, clock, caplog, ki
     [(error, detail)] = set(Attempt.objects.exclude(error="").values_list("error", "detail"))
     cause = explain_failure(AttemptResult(error=error, detail=detail))
     assert (cause.code, cause.fixed_by) == ("undecodable_body", FixedBy.SENDER)
-    assert [stall.cause.code for stall in find_stalls("default", now())] == ["undecodable_body"]
+    assert [stall.cause.code for stall in find_stalls(now())] == ["undecodable_body"]
     assert f"event {event_id} cannot be decoded, because it is damaged, or has the format" in caplog.text
 
     store(event_id, stored, alias)

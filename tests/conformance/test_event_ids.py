@@ -199,6 +199,6 @@ def test_topic_record_of_another_type_is_rejected_alone(db: None, product: Any):
     create_subscription(OPERATOR, url="nats://localhost/orders")
     bodies = [event(1), event(1), event(1, type="order.shipped"), event(2)]
     records = [Record(str(number), body) for number, body in enumerate(bodies)]
-    assert store_records("default", claim_subscription("default"), records) == [2]
+    assert store_records(claim_subscription("default"), records) == [2]
     assert written() == [1, 2]
     assert "another type" in RefusedRecord.objects.get().reason

@@ -74,7 +74,7 @@ def find_problems():
     [
         ("invoice.paid", process_due, "KeyError in"),
         ("invoice.created", process_due, "handler_missing"),
-        ("invoice.paid", lambda: claim_events("default", 1), "worker_lost"),
+        ("invoice.paid", lambda: claim_events(1), "worker_lost"),
     ],
 )
 def test_lasting_failure_is_reported_until_it_is_repaired(watch, admin_client, event_type, work, error):
@@ -115,7 +115,7 @@ def test_brief_failure_causes_no_alert(watch, broken_types):
 
 def test_running_fourth_attempt_has_not_failed_yet():
     receive(attempts=3, error="KeyError in shop.paid")
-    assert claim_events("default", 1)
+    assert claim_events(1)
     assert find_problems() == []
 
 

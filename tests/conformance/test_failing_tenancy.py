@@ -259,9 +259,9 @@ def test_recovery_waits_for_the_retention_period(endpoint, clock):
     ("method", "report"),
     [
         ("partner_of", lambda endpoint: search_outboxes(rows.OPERATOR, "1001", None)),
-        ("partner_of", lambda endpoint: outbox._PartnerLookup("default")["acme"]),
-        ("is_suspended", lambda endpoint: find_suspended("default", [endpoint])),
-        ("retention_days", lambda endpoint: tenancy.find_retention_days("default", "acme")),
+        ("partner_of", lambda endpoint: outbox._PartnerLookup()["acme"]),
+        ("is_suspended", lambda endpoint: find_suspended([endpoint])),
+        ("retention_days", lambda endpoint: tenancy.find_retention_days("acme")),
         ("names_of", lambda endpoint: tenancy.load_tenant_names(["acme"])),
         ("find_tenants", lambda endpoint: tenancy.find_tenants_by_name("Acme", 10)),
     ],

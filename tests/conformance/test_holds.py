@@ -294,7 +294,7 @@ def test_suspended_endpoint_does_not_count_as_failing(
     product(OWNER_EMAILS=f"{__name__}.get_contact", SITE_URL="https://shop.example")
     open_breaker(simulation, product)
     simulation.wait(minutes=30)
-    assert scrape()["webhook_endpoints{failing}"] == build_overview("default").failing == 1
+    assert scrape()["webhook_endpoints{failing}"] == build_overview().failing == 1
     if has_pending:
         product(TENANCY=host.SETTINGS["TENANCY"])
         host.troubles.add((host.Kind.SUSPENSION, "acme"))
@@ -303,7 +303,7 @@ def test_suspended_endpoint_does_not_count_as_failing(
         Delivery.objects.all().delete()
         Tenant.objects.update_or_create(id="acme", defaults={"suspended_at": now()})
     samples = scrape()
-    overview = build_overview("default")
+    overview = build_overview()
     alerts = monitor.alerts()
     mail.outbox.clear()
     send_owner_emails()
@@ -316,7 +316,7 @@ def test_suspended_endpoint_does_not_count_as_failing(
     host.troubles.clear()
     Tenant.objects.update(suspended_at=None)
     simulation.wait(minutes=30)
-    assert build_overview("default").failing == 1
+    assert build_overview().failing == 1
     assert monitor.alerts()
 
 

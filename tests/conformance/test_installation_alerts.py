@@ -68,7 +68,7 @@ def fail_broadcast(tenant):
 
 def hang_handler(tenant):
     InboundEvent.objects.create(provider="stripe", event_id=tenant, next_at=now())
-    assert claim_events("default", 1)
+    assert claim_events(1)
 
 
 def break_subscription(tenant):

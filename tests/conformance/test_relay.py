@@ -43,7 +43,7 @@ def relay(db: None, product: Any, consumer: Consumer, django_capture_on_commit_c
         subscription = claim_subscription("default")
         assert subscription is not None
         with django_capture_on_commit_callbacks(execute=True):
-            store_records("default", subscription, [record])
+            store_records(subscription, [record])
         return consumer.requests
 
     return deliver

@@ -409,9 +409,9 @@ def test_second_stalled_job_is_reported_while_the_first_continues(monitor, clock
 def test_inbound_event_without_progress(monitor, product, clock, is_hung):
     product(INBOUND_SECRETS={"stripe": "whsec_x"})
     InboundEvent.objects.create(provider="stripe", event_id="evt_1", next_at=now())
-    running = claim_events("default", 1) if is_hung else []
+    running = claim_events(1) if is_hung else []
     assert_alerted_after_15_minutes(
-        monitor, clock, "inbound", "inbound webhooks", lambda: extend_claims("default", running)
+        monitor, clock, "inbound", "inbound webhooks", lambda: extend_claims(running)
     )
 
 
@@ -420,7 +420,7 @@ def test_inbound_backlog_that_moves_is_not_a_stall(monitor, product, clock):
     for number in range(2):
         InboundEvent.objects.create(provider="stripe", event_id=f"evt_{number}", next_at=now())
     clock.advance(hours=1)
-    claim_events("default", 1)
+    claim_events(1)
     assert monitor.failures("inbound webhooks") == []
 
 
@@ -469,7 +469,7 @@ def test_rejected_topic_records(monitor, product, clock, caplog, django_capture_
     )
     subscription = claim_subscription("default")
     with django_capture_on_commit_callbacks(execute=True):
-        store_records("default", subscription, [Record("1", b"confidential"), Record("2", b"{")])
+        store_records(subscription, [Record("1", b"confidential"), Record("2", b"{")])
     assert "rejected 2 records" in caplog.text
     TopicSubscription.objects.update(next_at=now() + timedelta(days=9))
     alerts = []

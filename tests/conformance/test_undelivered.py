@@ -45,7 +45,7 @@ def test_loss_on_friday_is_shown_on_monday_and_one_recovery_sends_it(simulation,
     first_at = now()
     lose_events(simulation)
     simulation.wait(days=3)
-    downtime.delete_settled_downtimes("default")
+    downtime.delete_settled_downtimes()
     assert_missed(endpoint, 6)
     undelivered = monitor.health(endpoint)["undelivered"]
     assert (undelivered["reason"], undelivered["fixed_by"]) == ("missed", "receiver")
@@ -55,7 +55,7 @@ def test_loss_on_friday_is_shown_on_monday_and_one_recovery_sends_it(simulation,
     simulation.act(lambda: endpoints.recover(endpoint, since=since))
     assert simulation.requests - before == 6
     assert_missed(endpoint, 0)
-    downtime.delete_settled_downtimes("default")
+    downtime.delete_settled_downtimes()
     assert not Downtime.objects.exists()
 
 
@@ -102,7 +102,7 @@ def test_only_matching_events_are_missed_while_disabled(simulation, monitor, ten
     simulation.emit(data={"n": 2})
     simulation.wait(days=1)
     assert monitor.totals() == (0, 0, 3)
-    assert load_account("default", endpoints.get(endpoint), now()).reason == "disabled"
+    assert load_account(endpoints.get(endpoint), now()).reason == "disabled"
     switch(simulation, enabled=True)
     simulation.emit(2)
     assert monitor.totals() == (0, 0, 3)
@@ -115,7 +115,7 @@ def test_filter_whose_payloads_cannot_be_read(simulation, monitor, assert_missed
     simulation.emit(2)
     switch(simulation, enabled=True)
     Event.objects.update(outbox_alias="unavailable")
-    downtime.delete_settled_downtimes("default")
+    downtime.delete_settled_downtimes()
     assert_missed(endpoint, 0)
     assert monitor.health(endpoint)["undelivered"]["is_capped"]
     assert monitor.api.get(f"/webhooks/{endpoint.public_id}/status").status_code == 200
@@ -134,7 +134,7 @@ def test_filter_with_more_events_than_are_read(simulation, monitor, monkeypatch,
         simulation.emit(data={"n": number})
         simulation.wait(seconds=1)
     switch(simulation, enabled=True)
-    downtime.delete_settled_downtimes("default")
+    downtime.delete_settled_downtimes()
     undelivered = monitor.health(endpoint)["undelivered"]
     assert (undelivered["missed"], undelivered["is_capped"]) == (2, True)
 
@@ -155,10 +155,10 @@ def test_capped_count_says_so_and_its_recovery_covers_everything(
     endpoint = simulation.subscribe("strict", events=["order.*"])
     lose_events(simulation)
     monkeypatch.setattr(module, limit, 2)
-    downtime.delete_settled_downtimes("default")
+    downtime.delete_settled_downtimes()
     assert Downtime.objects.count() == 2
     assert monitor.health(endpoint)["undelivered"]["is_capped"]
-    since = load_account("default", endpoints.get(endpoint), now()).missed_since
+    since = load_account(endpoints.get(endpoint), now()).missed_since
     assert endpoints.recover(endpoint, since=since).total == 6
 
 

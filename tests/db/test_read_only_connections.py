@@ -81,7 +81,7 @@ def test_broker_thread_leaves_the_connection_of_an_extension():
 
 
 def test_job_thread_leaves_a_read_only_outbox_between_batches(configure, monkeypatch):
-    def run_batch(alias, job_id):
+    def run_batch(job_id):
         sessions.append(sessions[0].closed if sessions else make_read_only("second"))
         return len(sessions) < 2
 

@@ -23,7 +23,7 @@ TOLERANCE_SECONDS = 1.0
 
 
 def read_health():
-    return WebhookHealth(Health(ALIAS, Endpoint.objects.select_related("state").get(), db_now(ALIAS))).data
+    return WebhookHealth(Health(Endpoint.objects.select_related("state").get(), db_now(ALIAS))).data
 
 
 def test_waits_and_limit_agree_with_the_receiver(make_stage, redis_url):
@@ -54,7 +54,7 @@ def test_waits_and_limit_agree_with_the_receiver(make_stage, redis_url):
 
     logged = {post.event_id: post.at - emitted_at[post.event_id] for post in receiver.posts}
     measured = {
-        delivery.event.public_id: measure_wait(ALIAS, delivery, db_now(ALIAS)).seconds
+        delivery.event.public_id: measure_wait(delivery, db_now(ALIAS)).seconds
         for delivery in Delivery.objects.all()
     }
     assert measured == pytest.approx(logged, abs=TOLERANCE_SECONDS)

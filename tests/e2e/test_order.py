@@ -18,7 +18,7 @@ CHAIN = 50
 def status_of(stage, endpoint):
     """Return what GET /v1/webhooks/{id}/status shows."""
     fresh = Endpoint.objects.using(ALIAS).select_related("state").get(pk=endpoint.pk)
-    return Health(ALIAS, fresh, transactions.db_now(ALIAS))
+    return Health(fresh, transactions.db_now(ALIAS))
 
 
 def test_ordering_group_is_taken_over_after_kill(stage):

@@ -40,8 +40,8 @@ def expired(stage):
 
 def wait_until_pruned(stage, expired):
     stage.until(lambda: not expired.exists(), "the expired events are deleted")
-    stage.until(lambda: load_state(ALIAS).pending_since is None, "the run is recorded as finished")
-    assert load_state(ALIAS).failing_since is None
+    stage.until(lambda: load_state().pending_since is None, "the run is recorded as finished")
+    assert load_state().failing_since is None
 
 
 def test_run_outlasts_the_task_time_limit(stage, expired):
@@ -80,7 +80,7 @@ def test_request_survives_recycling_after_the_task(stage, expired):
 def test_run_command_prunes_at_startup(stage, expired):
     run_command(stage)
     wait_until_pruned(stage, expired)
-    assert load_state(ALIAS).due_at > timezone.now() + timedelta(minutes=50)
+    assert load_state().due_at > timezone.now() + timedelta(minutes=50)
 
 
 def install_database_scheduler(stage, monkeypatch):
@@ -116,7 +116,7 @@ def test_beat_prunes_when_due_through_restarts_until_the_task_is_disabled(
         stage.until(lambda: worker.text().count(f"{task}[") >= before + 2 * count, f"{task} has run")
         beat.close()
         time.sleep(1)
-        return load_state(ALIAS).request_number
+        return load_state().request_number
 
     def pass_hours(hours):
         times = "name IN ('prune:requested_at', 'prune:due_at')"

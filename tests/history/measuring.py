@@ -137,7 +137,7 @@ def _finish_jobs(kind):
         if job is None:
             break
         Job.objects.filter(pk=job.pk).update(claimed_until=None)  # Skip a pause between batches.
-        run_batch("default", job.pk)
+        run_batch(job.pk)
     job = Job.objects.latest("pk")
     assert (job.kind, job.state, job.error) == (kind, "succeeded", "")
     assert job.done > 0

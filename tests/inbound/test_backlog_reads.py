@@ -40,14 +40,14 @@ def test_a_backlog_of_events_with_a_handler_is_read_in_small_pages():
         return result
 
     with connection.execute_wrapper(count_rows):
-        assert triage_events("default").candidates
+        assert triage_events().candidates
     assert sum(row_counts) <= 50
 
 
 def test_events_without_a_handler_are_ignored_in_large_pages():
     webhook_handler("stripe", "invoice.paid")(lambda webhook: None)
     store_backlog(["invoice.paid", "charge.updated"] * 150)
-    triage = triage_events("default")
+    triage = triage_events()
     assert triage.has_more
     assert {event.type for event in triage.candidates} == {"invoice.paid"}
     assert InboundEvent.objects.filter(state=InboundEvent.State.IGNORED).count() == 125

@@ -212,11 +212,11 @@ def test_wrapped_coroutine_function_is_known_by_its_own_path():
 
 def work(limit):
     """Do one round of a worker that is not the only one."""
-    claimed = claim_events("default", limit, triage_events("default").candidates)
+    claimed = claim_events(limit, triage_events().candidates)
     if claimed:
-        extend_claims("default", claimed)
+        extend_claims(claimed)
     for event in claimed:
-        process_event("default", event)
+        process_event(event)
 
 
 @pytest.mark.parametrize("outdated", [[], ["a"], ["a", "c"]])
@@ -256,7 +256,7 @@ def test_busy_worker_does_not_wait_for_itself_if_its_handler_lacks_a_type(clock)
     forget_handlers()
     webhook_handler("stripe", "other")(print)
     clock.advance(seconds=HANDOVER_TIME.total_seconds() + 1)
-    extend_claims("default", [])
+    extend_claims([])
     work(4)
     assert get_outcomes() == {("pending", "handler_missing")}
 

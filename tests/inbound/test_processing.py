@@ -204,14 +204,14 @@ def test_event_is_processed_again_after_a_worker_crash() -> None:
     seen: list[int] = []
     webhook_handler("stripe")(lambda webhook: seen.append(webhook.attempt))
     event = received()
-    (lost,) = processing.claim_events("default", 5)
+    (lost,) = processing.claim_events(5)
     processing.process_due()
     assert not seen, "its worker may still be at it"
     later(event)
     processing.process_due()
     assert seen == [2]
     # The first worker was only stalled, and its late result must be ignored.
-    processing.process_event("default", lost)
+    processing.process_event(lost)
     event.refresh_from_db()
     assert (event.state, event.attempts) == (State.PROCESSED, 2)
 
@@ -231,7 +231,7 @@ def test_event_that_keeps_crashing_follows_the_retry_schedule(caplog):
     event = received()
     waited = timedelta()
     while event.state == State.PENDING:
-        processing.claim_events("default", 1)  # The worker dies if it gets the event.
+        processing.claim_events(1)  # The worker dies if it gets the event.
         event.refresh_from_db()
         waited += event.next_at - db_now("default") if event.next_at else timedelta()
         later(event)
@@ -250,9 +250,9 @@ def test_crashing_event_does_not_make_its_neighbors_fail(position):
     crashing = events.pop(position)
     pending = InboundEvent.objects.filter(state=State.PENDING)
     while pending.update(next_at=db_now("default")):
-        claimed = processing.claim_events("default", MAX_HANDLER_THREADS)
+        claimed = processing.claim_events(MAX_HANDLER_THREADS)
         for event in claimed if crashing not in claimed else ():
-            processing.process_event("default", event)
+            processing.process_event(event)
     neighbors = InboundEvent.objects.exclude(pk=crashing.pk)
     assert set(neighbors.values_list("state", "attempts")) == {(State.PROCESSED, 3)}
     assert InboundEvent.objects.get(pk=crashing.pk).state == State.FAILED
@@ -325,9 +325,9 @@ def test_events_without_a_handler_need_no_thread_and_no_further_wakeup(monkeypat
     monkeypatch.setattr(triage, "PAGE_SIZE", 5)
     threaded = []
 
-    def process_event(alias, event):
+    def process_event(event):
         threaded.append(event.event_id)
-        processing.process_event(alias, event)
+        processing.process_event(event)
 
     monkeypatch.setattr(inbound, "process_event", process_event)
     webhook_handler("stripe", "invoice.paid")(lambda webhook: None)
@@ -432,9 +432,9 @@ def test_extending_claims_does_not_scan_pending_events() -> None:
     InboundEvent.objects.bulk_create(waiting)
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE webhooks_app_inboundevent")
-    events = processing.claim_events("default", MAX_HANDLER_THREADS)
+    events = processing.claim_events(MAX_HANDLER_THREADS)
     with explained(analyze=True) as plans:
-        processing.extend_claims("default", events)
+        processing.extend_claims(events)
     assert plans.most_read("webhooks_app_inboundevent") <= 2 * MAX_HANDLER_THREADS
 
 

@@ -118,13 +118,13 @@ def test_all_events_of_a_broadcast_count_as_emitted_by_its_call(clock, monkeypat
         broadcast("order.paid", {})
     job = Job.objects.get()
     clock.advance(minutes=10)
-    run_batch("default", job.pk)
+    run_batch(job.pk)
 
     assert "no events match; check" in count("--since=5m").fault
     preview = count("--since=15m", "--until=5m")
     for _ in range(later_batches):
         clock.advance(minutes=1)
-        run_batch("default", job.pk)
+        run_batch(job.pk)
     confirm(preview)
 
     assert len(list_withdrawn()) == OutboxEntry.objects.count() == min(3, 1 + later_batches)

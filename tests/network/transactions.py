@@ -152,14 +152,14 @@ def resend_claim(site, tenant):
 
 def totals(site, tenant):
     Total.objects.update(count=0)
-    return Work(lambda: update_totals(ALIAS), Total.objects.filter(name="until", count=0))
+    return Work(update_totals, Total.objects.filter(name="until", count=0))
 
 
 def outage_tracking(site, tenant):
     _add_endpoint(site, tenant)
     mark = PipelineLock.objects.filter(name=RESPONSE_MARK)
     mark.update(value=0)
-    return Work(lambda: track_outage(ALIAS), mark.filter(value=0))
+    return Work(track_outage, mark.filter(value=0))
 
 
 def merging_of_statistics(site, tenant):
@@ -177,7 +177,7 @@ def _run_job(job):
 
 def job_claim(site, tenant):
     job = erase(site.stage.actor, tenant_id=tenant)
-    return Work(lambda: runner._claim_job(ALIAS, job.pk), Job.objects.filter(pk=job.pk, state="queued"))
+    return Work(lambda: runner._claim_job(job.pk), Job.objects.filter(pk=job.pk, state="queued"))
 
 
 def recovery_job(site, tenant):
@@ -202,7 +202,7 @@ def erasure_job(site, tenant):
 
 
 def _prune(step, remaining):
-    run = prune_rows.PruneRun(ALIAS, timezone.now() + timedelta(days=400), 1_000, load_retention(ALIAS))
+    run = prune_rows.PruneRun(ALIAS, timezone.now() + timedelta(days=400), 1_000, load_retention())
     return Work(lambda: list(step(run)), remaining)
 
 
@@ -220,13 +220,13 @@ def pruning_of_buckets(site, tenant):
 def pruning_request(site, tenant):
     name = "prune:pending_since"
     PipelineLock.objects.update_or_create(name=name, defaults={"value": 0})
-    return Work(lambda: pruning_state.request_run(ALIAS), PipelineLock.objects.filter(name=name, value=0))
+    return Work(pruning_state.request_run, PipelineLock.objects.filter(name=name, value=0))
 
 
 def alerts(site, tenant):
     checkpoint = PipelineLock.objects.create(name=f"alerts:{tenant}")
     unchanged = PipelineLock.objects.filter(pk=checkpoint.pk, value=0)
-    return Work(lambda: sending._claim_due_alerts(ALIAS, tenant, timezone.now()), unchanged)
+    return Work(lambda: sending._claim_due_alerts(tenant, timezone.now()), unchanged)
 
 
 def topic_batch(site, tenant):
@@ -242,9 +242,7 @@ def topic_batch(site, tenant):
         updated_at=now,
     )
     records = [Record(f"{tenant}-{number}", json.dumps(DATA).encode()) for number in range(EVENTS)]
-    return Work(
-        lambda: store_records(ALIAS, subscription, records), TopicSubscription.objects.filter(events=0)
-    )
+    return Work(lambda: store_records(subscription, records), TopicSubscription.objects.filter(events=0))
 
 
 TRANSACTIONS = (

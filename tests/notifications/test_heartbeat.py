@@ -90,7 +90,7 @@ def test_failed_health_check_sends_no_heartbeat_and_does_not_prevent_alerts(moni
 
 def test_other_problems_do_not_stop_the_heartbeat(monitor, clock):
     now = db_now("default")
-    pruning_state.request_run("default")
+    pruning_state.request_run()
     Job.objects.create(public_id=new_id("job"), kind=Job.Kind.RECOVER, created_at=now)
     Job.objects.create(
         public_id=new_id("job"), kind=Job.Kind.BROADCAST, state="failed", created_at=now, finished_at=now
@@ -100,7 +100,7 @@ def test_other_problems_do_not_stop_the_heartbeat(monitor, clock):
     clock.advance(minutes=20)
     run_sweep("default")
     send_notifications()
-    assert len(find_problems("default", now + timedelta(minutes=20))) == 4
+    assert len(find_problems(now + timedelta(minutes=20))) == 4
     assert len(monitor.requests) == 1
 
 

@@ -215,7 +215,7 @@ def test_open_connection_that_outlasts_the_start(operation, customers, respond):
     respond(customers, DNS)
     operation.run(20, step=10, busy=customers)
     assert operation.is_reported()
-    assert "3 of 3" in build_overview("default").findings[1].message
+    assert "3 of 3" in build_overview().findings[1].message
 
 
 @pytest.mark.parametrize("quiet_minutes", [1, 10])
@@ -253,7 +253,7 @@ def test_outage_of_a_hosting_provider_while_another_customer_rarely_gets_events(
 def test_pages_do_not_blame_the_customer(operation, customers, respond):
     def read_cause():
         endpoint = public.get(customers[0].public_id)
-        return load_account("default", endpoint, timezone.now()).diagnose("Your")
+        return load_account(endpoint, timezone.now()).diagnose("Your")
 
     respond(customers, DNS)
     operation.run(20, step=10, busy=customers)
@@ -285,7 +285,7 @@ def test_brief_outage_is_neither_reported_nor_blamed_on_customers(operation, res
 
 def test_nothing_is_disabled_before_the_outage_is_recorded(operation, respond, monkeypatch):
     customers = operation.add_working(3, **disable_after(2, 1))
-    monkeypatch.setattr(thread, "track_outage", lambda alias: None)
+    monkeypatch.setattr(thread, "track_outage", lambda: None)
     respond(customers, DNS)
     operation.run(40, step=10, busy=customers)
     assert (operation.emailed, operation.disabled_ids) == ([], set())
@@ -441,7 +441,7 @@ def test_attempts_and_schedules_are_unchanged(operation, respond, monkeypatch, r
 
     recognized = list_attempts()
     assert "Network" in operation.alerts[0].subject
-    monkeypatch.setattr(thread, "track_outage", lambda alias: None)
+    monkeypatch.setattr(thread, "track_outage", lambda: None)
     monkeypatch.setattr(outcomes.OutageCheck, "excuses", lambda *_: False)
     assert list_attempts() == recognized
 
@@ -454,7 +454,7 @@ def unsettled(operation, customers, respond, monkeypatch):
     operation.run(20, step=10, busy=customers[:1] + broken)
     before = {state.pk: state.failing_from for state in EndpointState.objects.exclude(failing_from=None)}
     with monkeypatch.context() as patch:
-        patch.setattr(outages, "_settle_batch", lambda alias: False)
+        patch.setattr(outages, "_settle_batch", lambda: False)
         end_outage(operation, customers, respond, broken)
     monkeypatch.setattr(outages, "BATCH_SIZE", 2)
     return before
@@ -486,7 +486,7 @@ def test_crash_while_the_period_is_removed(unsettled, monkeypatch):
 @pytest.mark.pg
 @committed
 def test_several_workers_remove_the_period_once(unsettled):
-    in_threads(*[lambda: outages.track_outage("default")] * 3)
+    in_threads(*[lambda: outages.track_outage()] * 3)
     assert_settled_once(unsettled)
 
 

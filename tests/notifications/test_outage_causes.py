@@ -85,9 +85,7 @@ def test_every_page_names_the_outage(operation, customers, receiver, admin_clien
 
 def test_failure_while_a_page_is_built(customers):
     started_at = timezone.now() - timedelta(seconds=1)
-    assert (
-        load_account("default", endpoints.get(customers[0].public_id), started_at).explain().code == "network"
-    )
+    assert load_account(endpoints.get(customers[0].public_id), started_at).explain().code == "network"
 
 
 def test_other_failures_in_the_period_keep_their_causes(operation, customers, receiver, admin_client):

@@ -28,7 +28,7 @@ def known(endpoint: Endpoint | None = None, **values: Any) -> Endpoint:
 
 
 def seen(row: Endpoint | None = None, **values: Any) -> Health:
-    return Health(ALIAS, row or known(**values), NOW)
+    return Health(row or known(**values), NOW)
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ def assert_nothing_is_missed(*checked):
             None,
             [],
         )
-    assert count_undelivered(ALIAS, db_now(ALIAS), count_unqueued=True).missed == 0
+    assert count_undelivered(db_now(ALIAS), count_unqueued=True).missed == 0
     assert scrape()[CANCELLED_METRIC] == Delivery.objects.filter(state="cancelled").count()
 
 

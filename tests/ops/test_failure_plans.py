@@ -35,12 +35,12 @@ def list_readers(endpoint):
     endpoint = Endpoint.objects.select_related("state").get(pk=endpoint.pk)
     now = timezone.now()
     since = now - timedelta(days=1)
-    eligible = {endpoint.pk: EligibleEvents("default", endpoint, now)}
+    eligible = {endpoint.pk: EligibleEvents(endpoint, now)}
     return {
-        "count": lambda: counts.count_deliveries("default", [endpoint], {endpoint.pk: since}, now),
-        "newest": lambda: counts.list_newest_failed("default", endpoint, since, None, limit=5),
-        "recoverable": lambda: recoverable.count_recoverable_failures("default", [endpoint], eligible, now),
-        "filter": lambda: Endpoint.objects.filter(counts.build_missed_filter("default", since)).count(),
+        "count": lambda: counts.count_deliveries([endpoint], {endpoint.pk: since}, now),
+        "newest": lambda: counts.list_newest_failed(endpoint, since, None, limit=5),
+        "recoverable": lambda: recoverable.count_recoverable_failures([endpoint], eligible, now),
+        "filter": lambda: Endpoint.objects.filter(counts.build_missed_filter(since)).count(),
     }
 
 

@@ -55,7 +55,7 @@ def test_every_histogram_has_a_count_and_a_sum(receiver, clock) -> None:
         emit_for(endpoint)
         run_pipeline()
         clock.advance(minutes=3)
-        update_totals("default")
+        update_totals()
     found = scrape()
     names = {key.partition("_bucket")[0] for key in found if "_bucket{" in key}
     series = {key.partition("{")[0] for key in found}

@@ -32,7 +32,7 @@ def test_periods_are_copied_from_the_audit_log_once():
     for _ in range(2):
         migration.copy_downtimes(apps, SimpleNamespace(connection=connection))
     assert list(periods.all()) == recorded
-    assert load_account("default", endpoints.get(endpoint), timezone.now()).missed == 3
+    assert load_account(endpoints.get(endpoint), timezone.now()).missed == 3
 
 
 @pytest.mark.django_db
@@ -43,4 +43,4 @@ def test_period_of_an_endpoint_that_was_added_disabled_starts_at_its_creation():
     Downtime.objects.all().delete()
     migration.copy_downtimes(apps, SimpleNamespace(connection=connection))
     assert Downtime.objects.count() == 1
-    assert load_account("default", endpoints.get(endpoint), timezone.now()).missed == 1
+    assert load_account(endpoints.get(endpoint), timezone.now()).missed == 1

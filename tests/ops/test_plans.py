@@ -48,7 +48,7 @@ def endpoint() -> Endpoint:
 def plans(requested: tuple[str, ...], endpoint: Endpoint) -> list[str]:
     """Return the analyzed plans of the queries that these properties run."""
     # `limited_by` runs another query once deliveries have been due for a second.
-    health = Health("default", endpoint, Delivery.objects.earliest("created_at").created_at)
+    health = Health(endpoint, Delivery.objects.earliest("created_at").created_at)
     with CaptureQueriesContext(connection) as captured:
         for name in requested:
             getattr(health, name)
@@ -101,14 +101,11 @@ def test_account_and_stalls_read_a_bounded_number_of_deliveries(endpoint: Endpoi
         cursor.execute("ANALYZE webhooks_app_delivery")
     later = timezone.now() + timedelta(hours=1)
     with explained(analyze=True) as plans:
-        account = load_account("default", endpoint, later)
+        account = load_account(endpoint, later)
         assert (account.pending, account.missed, account.is_capped) == (20, 10, True)
         assert account.stall
-        assert len(find_stalls("default", later)) == 2
-        assert (
-            Endpoint.objects.filter(counts.build_missed_filter("default", later - timedelta(days=1))).count()
-            == 1
-        )
+        assert len(find_stalls(later)) == 2
+        assert Endpoint.objects.filter(counts.build_missed_filter(later - timedelta(days=1))).count() == 1
     assert {"webhooks_delivery_due", "webhooks_delivery_missed"} <= set(plans.indexes())
     assert plans.most_read("webhooks_app_delivery") < 100
 
@@ -120,7 +117,7 @@ def test_newest_failures_read_a_bounded_number_of_deliveries(endpoint: Endpoint,
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE webhooks_app_delivery")
     with explained(analyze=True) as plans:
-        counts.list_newest_failed("default", endpoint, now - timedelta(days=1), None, limit=5)
+        counts.list_newest_failed(endpoint, now - timedelta(days=1), None, limit=5)
     assert "webhooks_delivery_missed" in plans.indexes()
     assert plans.most_read("webhooks_app_delivery") < 100
 
@@ -133,7 +130,7 @@ def test_alerts_read_only_recent_failed_deliveries(endpoint: Endpoint) -> None:
         cursor.execute("ANALYZE webhooks_app_delivery")
     now = timezone.now()
     with explained(analyze=True) as plans:
-        seen = detect_alerts("default", now, now - timedelta(minutes=9.5), now)
+        seen = detect_alerts(now, now - timedelta(minutes=9.5), now)
     assert seen["acme", None, "exhausted"].lost == 9
     assert "webhooks_delivery_lost" in plans.indexes()
     assert plans.most_read("webhooks_app_delivery") < 50
@@ -153,9 +150,9 @@ def test_waiting_delayed_deliveries_are_not_read(endpoint: Endpoint, reader: str
         cursor.execute("ANALYZE webhooks_app_delivery")
     later = now + timedelta(hours=1)
     readers = {
-        "totals": lambda: count_undelivered("default", later)[:3] == (1, 1, 0),
-        "stalls": lambda: len(find_stalls("default", later)) == 1,
-        "account": lambda: load_account("default", endpoint, later).pending == 2,
+        "totals": lambda: count_undelivered(later)[:3] == (1, 1, 0),
+        "stalls": lambda: len(find_stalls(later)) == 1,
+        "account": lambda: load_account(endpoint, later).pending == 2,
         "recovery": lambda: recover(OPERATOR, endpoint, since=now - timedelta(days=1)).total == 0,
     }
     with explained(analyze=True) as plans:
@@ -181,7 +178,7 @@ def test_work_does_not_grow_with_the_delayed_deliveries(reader: Any) -> None:
             cursor.execute(DELAYED, [int(Delivery.Priority.DELAYED), first, last])
             cursor.execute("ANALYZE webhooks_app_delivery")
         with explained(analyze=True) as plans:
-            reader("default", timezone.now() + timedelta(hours=1))
+            reader(timezone.now() + timedelta(hours=1))
         measured.append(plans)
     few, many = measured
     assert many.most_blocks() < 2 * few.most_blocks()
@@ -193,7 +190,7 @@ def test_oldest_due_delivery_is_found_without_probing_idle_endpoints(endpoint: E
     for number in range(100):
         make_endpoint(tenant_id=f"tenant-{number}")
     with explained(analyze=True) as plans:
-        assert find_oldest_due("default", timezone.now() + timedelta(hours=1))
+        assert find_oldest_due(timezone.now() + timedelta(hours=1))
     scans = [node for _, nodes in plans.statements for node in nodes]
     probes = [node["Actual Loops"] for node in scans if node.get("Relation Name") == "webhooks_app_delivery"]
     assert max(probes) < 10

@@ -49,7 +49,7 @@ def test_never_run(age, expected):
     assert level() is None
     make_event(age=age)
     assert level() == expected
-    assert get_pruning_age("default", now()) is None
+    assert get_pruning_age(now()) is None
 
 
 def test_longer_retention_of_a_tenant_is_respected():
@@ -78,7 +78,7 @@ def test_missing_beat(clock, django_assert_max_num_queries):
     assert "beat" in finding.message
     assert "PRUNE_EXPECTED_HOURS" in finding.fix
     assert round((now() - finding.since).total_seconds()) == 16 * 60
-    assert round(get_pruning_age("default", now()).total_seconds()) == 76 * 60
+    assert round(get_pruning_age(now()).total_seconds()) == 76 * 60
     tasks.prune()
     assert level() == "ok"
 
@@ -151,24 +151,24 @@ def test_old_event_that_the_last_run_had_to_keep_causes_no_alarm_after_an_upgrad
 
 
 def test_new_requests_do_not_hide_a_stalled_run(clock):
-    pruning_state.request_run("default")
+    pruning_state.request_run()
     clock.advance(minutes=14)
     assert level() == "ok"
     clock.advance(minutes=2)
-    pruning_state.request_run("default")
+    pruning_state.request_run()
     assert level() == "failed"
 
 
 def test_long_run_is_healthy_while_it_moves(clock):
     for _ in range(5):
         make_event(age=40 * DAY)
-    pruning_state.request_run("default")
+    pruning_state.request_run()
     for _ in range(5):
         assert not prune(batch=1, max_seconds=0).finished
         clock.advance(minutes=14)
         assert level() == "ok"
     assert prune().finished
-    assert pruning_state.load_state("default").pending_since is None
+    assert pruning_state.load_state().pending_since is None
 
 
 def test_progress_of_other_steps_does_not_hide_an_error(clock):

@@ -112,7 +112,7 @@ def test_full_disk_is_named(read_doctor, receiver, worker, clock, settings, capl
     with applied(FULL_DISK_SQL, "DROP FUNCTION fill_disk CASCADE"):
         clock.advance(minutes=20)
         worker().wake()
-        wait_for(lambda: find_rejection("default"))
+        wait_for(lambda: find_rejection())
         assert "database default: rejects writes (disk_full)" in read_doctor()
         send_alerts()
     assert "(OperationalError: the database rejects writes, disk_full)" in caplog.text
@@ -121,5 +121,5 @@ def test_full_disk_is_named(read_doctor, receiver, worker, clock, settings, capl
 
     wait_for(lambda: Delivery.objects.get().state == "delivered")
     clock.advance(minutes=2)
-    assert find_rejection("default") is None
+    assert find_rejection() is None
     assert not list(check_stalls())

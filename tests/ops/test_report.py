@@ -49,7 +49,7 @@ def test_counts_are_assigned_to_their_intervals(name: str, replace_db_now) -> No
             late = {"outcome": "failed", "error": "timeout", "http_status": 0, "latency": 28}
             count(at=timestamps[index], endpoint_id=endpoint.pk, event_type=event_type, **late)
             make_delivery(endpoint, state="exhausted", finished_at=timestamps[index] + timedelta(seconds=1))
-    found = build_report("default", endpoint, period)
+    found = build_report(endpoint, period)
     assert [each.at for each in found.spans] == timestamps
     for index, each in enumerate(found.spans):
         assert +each.outcomes == ({"delivered": index + 1, "failed": 2} if index in positions else {})

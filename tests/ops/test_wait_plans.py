@@ -50,7 +50,7 @@ def copy_event(cursor):
 
 
 def load_health(endpoint):
-    return Health("default", Endpoint.objects.select_related("state").get(pk=endpoint.pk), timezone.now())
+    return Health(Endpoint.objects.select_related("state").get(pk=endpoint.pk), timezone.now())
 
 
 def test_reads_are_bounded(monkeypatch):

@@ -24,7 +24,7 @@ from django.utils import timezone
 from tests.support.actions.builders import OPERATOR
 from tests.support.api.client import Api
 from tests.support.ops.scraping import scrape
-from tests.support.pipeline.driving import ALIAS, tick
+from tests.support.pipeline.driving import tick
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.pipeline.receiver import OK, TIMEOUT, Receiver, headers_of, reply
@@ -160,7 +160,7 @@ class Scenario:
             )
         body = {**content, "specversion": "1.0", "source": "/shop", "id": event.id, "tenantid": event.tenant}
         record = Record(str(next(self.offsets)), json.dumps(body).encode(), "application/cloudevents+json")
-        store_records(ALIAS, self.subscriptions[event.environment], [record])
+        store_records(self.subscriptions[event.environment], [record])
 
     def via_provider(self, event: Submission, content: dict[str, Any]) -> None:
         body = json.dumps(content).encode()

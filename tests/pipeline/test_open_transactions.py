@@ -52,7 +52,7 @@ def work() -> None:
 
 
 def count_repairs() -> int:
-    return read_totals(ALIAS)[SWEEP_REPAIRS, ""]
+    return read_totals()[SWEEP_REPAIRS, ""]
 
 
 def suspend_tenant(endpoint: Endpoint, old: Delivery, pending: Delivery) -> None:

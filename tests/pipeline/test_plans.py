@@ -153,7 +153,7 @@ def test_poll_and_sweep_use_indexes(large_dataset: list[Endpoint], monkeypatch):
     waiting(large_dataset[0], 2)
     EndpointState.objects.filter(pk=large_dataset[1].pk).update(next_at=None, due_at=None)
     # The totals are updated once a minute, and scan the few audit entries in these tests without an index.
-    monkeypatch.setattr(sweep, "update_totals", lambda alias: False)
+    monkeypatch.setattr(sweep, "update_totals", lambda: False)
     with explained() as plans:
         assert poll_database(ALIAS).next_at is not None
         sweep.run_sweep(ALIAS)

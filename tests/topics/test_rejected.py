@@ -46,7 +46,7 @@ def subscribe(**values):
 
 def receive(records):
     let_claims_lapse()
-    store_records("default", claim_subscription("default"), records)
+    store_records(claim_subscription("default"), records)
 
 
 def run_reader(*, stopping=lambda: False, sleep=lambda seconds: None):

@@ -153,7 +153,7 @@ def test_own_event_is_not_emitted_again() -> None:
     with transaction.atomic():
         ours = emit("order.paid", {}).id
     inline.run()
-    store_records("default", subscription, [plain(1, sent_as=ours), plain(2, sent_as="evt_of_somebody")])
+    store_records(subscription, [plain(1, sent_as=ours), plain(2, sent_as="evt_of_somebody")])
     subscription.refresh_from_db()
     assert (subscription.events, subscription.repeats, OutboxEntry.objects.count()) == (1, 1, 2)
 
@@ -165,14 +165,14 @@ def test_only_the_holder_of_the_claim_writes() -> None:
     successor = claim_subscription("default")
     assert successor is not None
     for write in (
-        lambda: store_records("default", frozen, [plain(1)]),
-        lambda: extend_claim("default", frozen, lag=7),
+        lambda: store_records(frozen, [plain(1)]),
+        lambda: extend_claim(frozen, lag=7),
     ):
         with pytest.raises(ClaimLostError):
             write()
-    release_claim("default", frozen)
+    release_claim(frozen)
     assert not OutboxEntry.objects.exists()
-    store_records("default", successor, [plain(1)])
+    store_records(successor, [plain(1)])
     successor.refresh_from_db()
     assert (successor.events, successor.lag, successor.positions) == (1, None, {"": "1"})
 
@@ -186,7 +186,7 @@ def test_tenant_can_come_from_an_event_attribute() -> None:
         plain(2, attributes={**attributes, "id": "2"}),
         plain(3),
     ]
-    store_records("default", subscription, records)
+    store_records(subscription, records)
     entry = OutboxEntry.objects.get()
     assert (entry.tenant_id, entry.owner_kind, entry.owner_id, entry.subject) == ("acme", "order", "7", "s")
     reasons = RefusedRecord.objects.order_by("pk").values_list("reason", flat=True)
@@ -204,7 +204,7 @@ def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: p
         return record_drafts(events, using=using)
 
     monkeypatch.setattr("webhooks_app.topics.store.record_drafts", emit_unless_bad)
-    store_records("default", subscription, [plain(n, b'{"n": %d}' % n) for n in range(500)])
+    store_records(subscription, [plain(n, b'{"n": %d}' % n) for n in range(500)])
     assert OutboxEntry.objects.count() == 499
     assert RefusedRecord.objects.get().record_id == "333"
     assert len(tried) < 20

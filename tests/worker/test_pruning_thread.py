@@ -29,10 +29,10 @@ def test_one_worker_prunes_and_a_request_during_the_run_causes_another(monkeypat
     may_finish = threading.Event()
 
     def prune_slowly(**options):
-        request_number = pruning_state.load_state("default").request_number
+        request_number = pruning_state.load_state().request_number
         runs.append(threading.current_thread())
         may_finish.wait(TIMEOUT_SECONDS)
-        pruning_state.record_finish("default", request_number)
+        pruning_state.record_finish(request_number)
 
     monkeypatch.setattr(pruning, "prune", prune_slowly)
     threads = [pruning.PruningThread() for _ in range(3)]
@@ -42,11 +42,11 @@ def test_one_worker_prunes_and_a_request_during_the_run_causes_another(monkeypat
         idle = [thread for thread in threads if thread._thread not in runs]
         for thread in idle:
             thread.request_run(None)
-        wait_for(lambda: pruning_state.load_state("default").request_number == 3)
+        wait_for(lambda: pruning_state.load_state().request_number == 3)
         time.sleep(0.2)
         assert len(runs) == 1
         may_finish.set()
-        wait_for(lambda: pruning_state.load_state("default").pending_since is None)
+        wait_for(lambda: pruning_state.load_state().pending_since is None)
         assert len(runs) == 2
     finally:
         may_finish.set()
@@ -61,7 +61,7 @@ def test_direct_and_eager_calls_prune_synchronously(call):
     make_event(age=timedelta(days=40))
     call()
     assert not Event.objects.exists()
-    assert pruning_state.load_state("default").pending_since is None
+    assert pruning_state.load_state().pending_since is None
 
 
 @pytest.mark.django_db
@@ -72,11 +72,11 @@ def test_direct_call_leaves_the_rest_to_workers_within_the_time_limit(monkeypatc
     monkeypatch.setattr(pruning, "prune", lambda **options: prune(batch=1, **options))
     tasks.prune()
     assert Event.objects.count() == 2
-    assert pruning_state.load_state("default").pending_since is not None
+    assert pruning_state.load_state().pending_since is not None
 
 
 def count_runs():
-    return pruning_state.load_state("default").request_number
+    return pruning_state.load_state().request_number
 
 
 @pytest.mark.slow

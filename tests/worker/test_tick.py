@@ -75,13 +75,13 @@ def test_repairs_are_counted_and_logged(caplog: pytest.LogCaptureFixture):
     for endpoint in EndpointFactory.create_batch(2):
         waiting(endpoint, 3)
     sweep.run_sweep(ALIAS)
-    assert read_totals(ALIAS)[SWEEP_REPAIRS, ""] == 0
+    assert read_totals()[SWEEP_REPAIRS, ""] == 0
     assert not caplog.records
     for expected in (2, 4):
         clear_poll_times()
         sweep.run_sweep(ALIAS)
         sweep.run_sweep(ALIAS)
-        assert read_totals(ALIAS)[SWEEP_REPAIRS, ""] == expected
+        assert read_totals()[SWEEP_REPAIRS, ""] == expected
     assert [record.levelname for record in caplog.records] == ["WARNING"] * 2
     assert "overlooked deliveries at 2 endpoints" in caplog.text
 

@@ -239,11 +239,11 @@ def test_requested_pruning_waits_for_the_right_keys(configure):
     thread = pruning.PruningThread()
     try:
         thread.request_run(None)
-        wait_for(lambda: pruning_state.load_state("default").pending_since)
-        assert not wait_until(lambda: not pruning_state.load_state("default").pending_since, seconds=0.5)
+        wait_for(lambda: pruning_state.load_state().pending_since)
+        assert not wait_until(lambda: not pruning_state.load_state().pending_since, seconds=0.5)
         configure(MASTER_KEYS=[PRODUCTION])
         thread.wake()
-        wait_for(lambda: not pruning_state.load_state("default").pending_since)
+        wait_for(lambda: not pruning_state.load_state().pending_since)
     finally:
         thread.stop()
         assert thread.join(TIMEOUT_SECONDS)

@@ -142,12 +142,12 @@ class AttemptAdmin(ExportAdmin):
             return tests, False
         if (batch_id := parse_id("bat", term)) is not None:
             return queryset.filter(batch_id=UUID(int=batch_id)), False
-        query = run_search(request, queryset.db, term)
+        query = run_search(request, term)
         if query.events is None and query.delivery_ids is None:
-            endpoints = Endpoint.objects.using(queryset.db).filter(query.endpoint_condition)
+            endpoints = Endpoint.objects.filter(query.endpoint_condition)
             return queryset.filter(endpoint__in=list(endpoints.values_list("pk", flat=True))), False
         # Attempts are not indexed by event, so look up the deliveries first.
-        deliveries = filter_deliveries(Delivery.objects.using(queryset.db).all(), query)
+        deliveries = filter_deliveries(Delivery.objects.all(), query)
         return queryset.filter(delivery__in=deliveries), False
 
     @admin.display(description="time")

@@ -111,7 +111,7 @@ class AuditEntryAdmin(ReadOnlyAdmin):
         attach_staff_names(changelist.result_list)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
-            endpoints = Endpoint.objects.using(self.alias(request)).select_related("state")
+            endpoints = Endpoint.objects.select_related("state")
             changelist.endpoint = endpoints.filter(public_id=term).first()
         return changelist
 

@@ -306,13 +306,9 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
             pattern.callback._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
         return patterns
 
-    def alias(self, request: HttpRequest) -> str:
-        """Return the alias of the database to read from."""
-        return conf.current().DATABASE
-
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        """Return a queryset on the database selected by `alias()`."""
-        return super().get_queryset(request).using(self.alias(request))
+        """Return a queryset on the delivery database, even for a project's unrouted proxy model."""
+        return super().get_queryset(request).using(conf.current().DATABASE)
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
         """Return the row or None. Raise Http404 if the ID contains NUL, which PostgreSQL rejects."""

@@ -77,7 +77,7 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
     """Show a tenant. The caller must check the permission to view endpoints."""
     if "\x00" in tenant_id:
         raise Http404("There is no such customer.")
-    now = transactions.db_now(model_admin.alias(request))
+    now = transactions.db_now()
     endpoints = model_admin.get_queryset(request).filter(tenant_id=tenant_id, deleted_at=None)
     endpoint_count = endpoints.count()
     rows = build_endpoint_rows(_choose_endpoints(endpoints, endpoint_count, now), now)
@@ -148,7 +148,7 @@ def _choose_endpoints(endpoints: QuerySet[Endpoint], count: int, now: datetime) 
     problems = [FAILING | DISABLED.condition]
     if count > MAX_ENDPOINTS:  # This filter reads all endpoints.
         cutoff = now - timedelta(days=conf.current().RETENTION_DAYS)
-        problems.insert(0, build_missed_filter(endpoints.db, cutoff))
+        problems.insert(0, build_missed_filter(cutoff))
     rank = Case(*(When(problem, then=index) for index, problem in enumerate(problems)), default=len(problems))
     return list(endpoints.order_by(rank, "-pk")[:MAX_ENDPOINTS])
 
@@ -167,7 +167,7 @@ def _format_local(at: datetime) -> str:
 
 def _describe_activity(accounts: Sequence[Account], time_range: TimeRange, now: datetime) -> dict[str, Any]:
     endpoint_ids = [account.endpoint.pk for account in accounts]
-    intervals = count_activity(conf.current().DATABASE, endpoint_ids, time_range, now)
+    intervals = count_activity(endpoint_ids, time_range, now)
     starts = [localtime(interval.at) for interval in intervals]
     columns = []
     for start, interval in zip(starts, intervals, strict=True):
@@ -233,7 +233,7 @@ def _find_missed(
     account = missed.account
     endpoint = account.endpoint
     limit = MAX_LISTED_ROWS + 1
-    failed = list_newest_failed(conf.current().DATABASE, endpoint, since, until, limit=limit)
+    failed = list_newest_failed(endpoint, since, until, limit=limit)
     found = {delivery.event_id: MissedEvent(delivery.event, delivery) for delivery in failed}
     has_more = False
     # Only a scan of the tenant's events finds those without a delivery. Dismissed ones are not counted.

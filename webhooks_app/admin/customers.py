@@ -27,7 +27,7 @@ def render_customer_list(model_admin: WebhooksAdmin, request: HttpRequest) -> Ht
         deleted_at=None, tenant_id__gt=_read_text(request, "after")
     )
     if term:
-        named_ids = find_tenants(endpoints.db, term, PAGE_SIZE)
+        named_ids = find_tenants(term, PAGE_SIZE)
         endpoints = endpoints.filter(Q(tenant_id__icontains=term) | Q(tenant_id__in=named_ids))
     groups = endpoints.order_by("tenant_id").values("tenant_id").annotate(endpoints=Count("pk"))
     found = list(groups[: PAGE_SIZE + 1])
@@ -60,7 +60,7 @@ def _find_named_tenants(model_admin: WebhooksAdmin, request: HttpRequest, text: 
     for spelling in dict.fromkeys((text, term, normalize("NFC", term), normalize("NFD", term))):
         if tenant_ids.filter(tenant_id=spelling).exists():
             return [spelling]
-    names = load_tenant_names(find_tenants(endpoints.db, term, PAGE_SIZE))
+    names = load_tenant_names(find_tenants(term, PAGE_SIZE))
     named_ids = [tenant_id for tenant_id, name in names.items() if name.casefold() == term.casefold()]
     return list(tenant_ids.filter(Q(tenant_id__iexact=term) | Q(tenant_id__in=named_ids))[:2])
 

@@ -159,7 +159,7 @@ class DeliveryAdmin(ExportAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Delivery]:
         """Return deliveries with their endpoints and events prefetched."""
-        events = Prefetch("event", Event.objects.using(self.alias(request)).defer("body"))
+        events = Prefetch("event", Event.objects.defer("body"))
         return super().get_queryset(request).prefetch_related("endpoint", events)
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
@@ -180,7 +180,7 @@ class DeliveryAdmin(ExportAdmin):
         """
         if not trim(search_term):
             return queryset, False
-        query = run_search(request, self.alias(request), search_term)
+        query = run_search(request, search_term)
         return filter_deliveries(queryset, query, is_limited=not is_export(request)), False
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
@@ -205,7 +205,7 @@ class DeliveryAdmin(ExportAdmin):
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add display rows to the changelist. For a search by endpoint ID, also add that endpoint."""
         changelist: Any = super().get_changelist_instance(request)
-        changelist.now = transactions.db_now(self.alias(request))
+        changelist.now = transactions.db_now()
         changelist.rows = build_delivery_rows(request, changelist.result_list)
         changelist.range = next(
             (spec for spec in changelist.filter_specs if isinstance(spec, RangeFilter)), None
@@ -225,7 +225,7 @@ class DeliveryAdmin(ExportAdmin):
             changelist.undelivered_events, changelist.rows = merge_with_deliveries(found, changelist.rows)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
-            changelist.endpoint = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
+            changelist.endpoint = Endpoint.objects.filter(public_id=term).first()
             attach_owner_names([changelist.endpoint] if changelist.endpoint else [])
         return changelist
 

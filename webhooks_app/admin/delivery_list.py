@@ -8,7 +8,6 @@ from typing import Any
 from django.db.models import Q, QuerySet, prefetch_related_objects
 from django.http import HttpRequest
 
-from .. import conf
 from ..actions.deliveries.attempt import is_gap_notice
 from ..actions.deliveries.periods import Period
 from ..core.matching.subscriptions import matches
@@ -124,7 +123,7 @@ class PeriodFilter(RecentFilter):
         if period is None:
             return Q()
         _, duration = period
-        now = transactions.db_now(conf.current().DATABASE)
+        now = transactions.db_now()
         return self.build_filter(Period(since=now - duration, due_by=now))
 
     def build_filter(self, period: Period) -> Q:

@@ -11,7 +11,6 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 from django.utils.http import urlencode
 
-from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
 from ..actions.deliveries.cancel import cancel_pending
@@ -73,7 +72,7 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
 
 
 def _describe_imminent_retries(endpoint: Endpoint) -> str:
-    count = count_imminent_retries(load_account(conf.current().DATABASE, endpoint, timezone.now()))
+    count = count_imminent_retries(load_account(endpoint, timezone.now()))
     text = "Events that are about to be retried automatically, which a recovery does not include"
     return f"{text}: {texts.format_number(count)}." if count else ""
 

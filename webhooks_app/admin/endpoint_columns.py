@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, cast
 from django.contrib import admin
 from django.utils.html import format_html, format_html_join
 
-from .. import conf
 from ..db import transactions
 from ..models import Endpoint
 from ..ops.health import EndpointStatus, Health
@@ -52,10 +51,9 @@ RATE_LIMIT_LABELS = {
 
 def attach_health(endpoints: Iterable[Endpoint]) -> None:
     """Set the `health` attribute on each endpoint."""
-    alias = conf.current().DATABASE
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     for endpoint in endpoints:
-        cast("EndpointWithHealth", endpoint).health = Health(alias, endpoint, now)
+        cast("EndpointWithHealth", endpoint).health = Health(endpoint, now)
 
 
 class EndpointColumns:

@@ -99,7 +99,7 @@ class StatusFilter(ConditionFilter):
     }
 
     def __init__(self, request: HttpRequest, params: Any, model: type[Endpoint], model_admin: Any) -> None:
-        active = _ACTIVE & ~SUSPENDED.condition & ~build_bulk_suspension_filter(model_admin.alias(request))
+        active = _ACTIVE & ~SUSPENDED.condition & ~build_bulk_suspension_filter()
         self.conditions = {
             "failing": active & FAILING,
             "working": active & ~FAILING & WORKED & ~NOT_POLLED.condition,
@@ -118,7 +118,7 @@ class StatusFilter(ConditionFilter):
         value = self.value() or ""
         if value not in self.linked_labels:
             return super().queryset(request, queryset)
-        condition = build_other_filters(queryset.db).get(value) or needs_attention(queryset.db)
+        condition = build_other_filters().get(value) or needs_attention()
         return queryset.filter(_NOT_DELETED, condition)
 
     def choices(self, changelist: Any) -> Iterator[Any]:
@@ -195,7 +195,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Search by endpoint ID, tenant, partner, URL or description."""
         if parse_id("whk", term) is not None:
             return queryset.filter(public_id=term)
-        matches_tenant_name = Q(tenant_id__in=find_tenants(queryset.db, term, MAX_MATCHED_TENANTS))
+        matches_tenant_name = Q(tenant_id__in=find_tenants(term, MAX_MATCHED_TENANTS))
         matches_owner = matches_tenant_name | Q(tenant_id__iexact=term) | Q(partner_id__iexact=term)
         return queryset.filter(
             matches_owner | Q(visible_url__icontains=term) | Q(description__icontains=term)
@@ -204,7 +204,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add the status of each listed endpoint to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
-        changelist.now = transactions.db_now(self.alias(request))
+        changelist.now = transactions.db_now()
         changelist.rows = build_endpoint_rows(changelist.result_list, changelist.now)
         return changelist
 
@@ -337,8 +337,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """List the endpoints with the events that they will not get. Deliveries and attempts are kept."""
         rows = list(objs)
         attach_owner_names(rows)
-        alias = self.alias(request)
-        names = [_describe_deletion(each) for each in load_accounts(alias, rows, transactions.db_now(alias))]
+        names = [_describe_deletion(each) for each in load_accounts(rows, transactions.db_now())]
         return names, {str(self.opts.verbose_name_plural): len(names)}, set(), []
 
     def delete_model(self, request: HttpRequest, obj: Endpoint) -> None:

@@ -217,16 +217,16 @@ class EventAdmin(ReadOnlyAdmin):
             return queryset, False
         if (matches := event_search.filter_by_scope(queryset, term, *SCOPES)) is not None:
             return matches.order_by("-occurred_at", "-pk"), False  # This ordering matches the index.
-        query = event_search.run_search(request, queryset.db, term)
+        query = event_search.run_search(request, term)
         if query.events is not None and query.delivery_ids is None and not query.endpoint_condition:
             return queryset.filter(pk__in=query.events.ids or ()), False
-        deliveries = event_search.filter_deliveries(Delivery.objects.using(queryset.db).all(), query)
+        deliveries = event_search.filter_deliveries(Delivery.objects.all(), query)
         return queryset.filter(pk__in=deliveries.values("event_id")), False
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add each event's title and customer name to the changelist and, for a search, its outcomes."""
         changelist: Any = super().get_changelist_instance(request)
-        changelist.now = transactions.db_now(self.alias(request))
+        changelist.now = transactions.db_now()
         changelist.matching_events = cache(partial(build_matching_events, request, only_waiting=True))
         changelist.worker_problem = find_worker_problem
         changelist.retention = partial(event_search.describe_retention, request)
@@ -380,7 +380,7 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
 
     def _leave_unavailable_outbox(self, request: HttpRequest) -> HttpResponse | None:
         """If the selected database is unavailable, report that and redirect to another outbox."""
-        alias = self.alias(request)
+        alias = conf.current().DATABASE
         if not self.has_view_permission(request) or is_outbox_available(alias):
             return None
         messages.error(request, f"The outbox database {alias} is temporarily unavailable.")
@@ -411,6 +411,6 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
         """Release the selected entries from quarantine so that fan-out is retried."""
         entry_ids = list(queryset.order_by("pk").values_list("pk", flat=True)[:MAX_RELEASED_ENTRIES])
         released_count = release_entries(
-            staff_actor(request), outbox_alias=self.alias(request), ids=entry_ids
+            staff_actor(request), outbox_alias=conf.current().DATABASE, ids=entry_ids
         )
         messages.success(request, f"Entries queued for fan-out: {released_count} of {len(entry_ids)}.")

@@ -7,7 +7,6 @@ from django import forms
 from django.db.models import Model
 from django.http import QueryDict
 
-from .. import conf
 from ..db.tenancy import find_tenants, load_tenant_names
 from ..pages.endpoint_form.base import Fields, Section, SectionedForm, Values
 from ..pages.endpoint_form.merging import MergingForm
@@ -33,7 +32,7 @@ class TenantInput(forms.TextInput):
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
         """Add the suggested tenants to the context."""
         context: dict[str, Any] = super().get_context(name, value, {**(attrs or {}), "list": f"{name}-list"})
-        tenant_ids = find_tenants(conf.current().DATABASE, "", MAX_SUGGESTED_TENANTS)
+        tenant_ids = find_tenants("", MAX_SUGGESTED_TENANTS)
         names = load_tenant_names(tenant_ids)
         return {**context, "tenants": [(each, names.get(each, "")) for each in tenant_ids]}
 

@@ -27,7 +27,7 @@ from .status_texts import summarize_endpoints
 def build_overview_context(context: RequestContext) -> dict[str, Any]:
     """Return the overview's context: current problems, metrics for the last 24 hours and running jobs."""
     site = display.current_site(context["request"])
-    overview = build_overview(conf.current().DATABASE)
+    overview = build_overview()
     return {
         **_build_metrics_context(context, overview),
         "overview": overview,
@@ -63,7 +63,7 @@ def _get_changelist_links(site: AdminSite, request: HttpRequest) -> list[tuple[s
 def _uses_topics() -> bool:
     """Return whether topic subscriptions are enabled, or any are still stored."""
     settings = conf.current()
-    return bool(settings.TOPIC_SOURCES) or TopicSubscription.objects.using(settings.DATABASE).exists()
+    return bool(settings.TOPIC_SOURCES) or TopicSubscription.objects.exists()
 
 
 def _build_metrics_context(context: RequestContext, overview: Overview) -> dict[str, Any]:

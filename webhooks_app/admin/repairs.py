@@ -172,7 +172,7 @@ def sees_all_customers(site: AdminSite, request: HttpRequest) -> bool:
     if getattr(request.user, "is_superuser", False) or not site.is_registered(Endpoint):
         return True
     shown = site.get_model_admin(Endpoint).get_queryset(request).filter(pk=OuterRef("pk"))
-    return not Endpoint.objects.using(shown.db).filter(~Exists(shown), deleted_at=None).exists()
+    return not Endpoint.objects.filter(~Exists(shown), deleted_at=None).exists()
 
 
 def handle_repair_page(

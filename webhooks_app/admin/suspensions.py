@@ -6,6 +6,7 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.template.defaultfilters import pluralize
 from django.utils.http import urlencode
 
+from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.suspensions import resume_owner, suspend_owner
 from ..core.text.readable import make_readable
@@ -34,7 +35,7 @@ def _may_suspend(model_admin: WebhooksAdmin, request: HttpRequest, owner: Owner)
     if not owner._state.adding:
         return model_admin.has_change_permission(request, owner)
     # A project's `get_queryset()` may have hidden the row.
-    is_hidden = type(owner)._default_manager.using(model_admin.alias(request)).filter(pk=owner.pk).exists()
+    is_hidden = type(owner)._default_manager.using(conf.current().DATABASE).filter(pk=owner.pk).exists()
     return (
         not is_hidden
         and model_admin.has_change_permission(request)

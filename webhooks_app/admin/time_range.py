@@ -95,12 +95,12 @@ class RangeFilter(admin.ListFilter):
             return queryset.none()
         if self.tenant_id:
             # Use a separate query, because a join can make the planner choose the wrong index.
-            endpoints = Endpoint.objects.using(queryset.db).filter(tenant_id=self.tenant_id)
+            endpoints = Endpoint.objects.filter(tenant_id=self.tenant_id)
             queryset = queryset.filter(endpoint__in=list(endpoints.values_list("pk", flat=True)))
         since = self.form.cleaned_data["since"]
-        due_by = db_now(queryset.db) if since else None
+        due_by = db_now() if since else None
         period = Period(since=since, until=self.form.cleaned_data["until"], due_by=due_by)
         queryset = queryset.filter(build_time_filter(request, period))
         if get_time_column(request) != "created_at":
             return queryset
-        return queryset.filter(build_delivery_key_filter(queryset.db, period))
+        return queryset.filter(build_delivery_key_filter(period))

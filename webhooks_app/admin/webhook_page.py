@@ -10,7 +10,6 @@ from django.template.context import RequestContext
 from django.utils.http import urlencode
 from django.utils.timezone import get_current_timezone_name, localtime
 
-from .. import conf
 from ..actions.access.actor import Actor, find_missing_permissions, may_read_query_strings
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import FixedBy
@@ -41,9 +40,8 @@ from .delivery_list import build_delivery_rows
 
 def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
     """Return the context for the heading on every tab: the owner, the status and the tab links."""
-    alias = conf.current().DATABASE
     attach_owner_names([endpoint])
-    ledger = Ledger(alias, [endpoint], db_now(alias), expects_counts=False)
+    ledger = Ledger([endpoint], db_now(), expects_counts=False)
     return _describe_heading(context, Account(ledger, endpoint), tab)
 
 
@@ -91,9 +89,9 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
     attach_owner_names([endpoint])
     period_key = request.GET["period"] if request.GET.get("period") in PERIODS else "24h"
     period = PERIODS[period_key]
-    report = build_report(conf.current().DATABASE, endpoint, period)
+    report = build_report(endpoint, period)
     deliveries_url = _get_changelist_url(site, actor, "delivery", endpoint)
-    undelivered = list_recent_undelivered(conf.current().DATABASE, report.account) if deliveries_url else []
+    undelivered = list_recent_undelivered(report.account) if deliveries_url else []
     offer = build_recovery_offer(report.account)
     return {
         **_describe_heading(context, report.account, "Overview"),

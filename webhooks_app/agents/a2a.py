@@ -105,7 +105,7 @@ def create(actor: Actor, params: Json, *, lifetime: timedelta = DEFAULT_LIFETIME
     changes = {
         "url": params.get("url"),
         "headers": list(headers.values()),
-        "expires_at": transactions.db_now(conf.current().DATABASE) + lifetime,
+        "expires_at": transactions.db_now() + lifetime,
     }
     _delete_finished(actor)
     matching = _filter_by_task(actor, task_id).filter(description=_build_resource_name(task_id, config_id))

@@ -374,7 +374,7 @@ def _compute_expiry(ttl_ms: object) -> datetime:
 
 
 def _now() -> datetime:
-    return transactions.db_now(conf.current().DATABASE)
+    return transactions.db_now()
 
 
 def _get_client_prefix(actor: Actor) -> str:

@@ -151,7 +151,7 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         ApiError: The same request is still running (`request_in_progress`).
         QuotaExceeded: The caller is far over its storage quota.
     """
-    now, path = transactions.db_now(conf.current().DATABASE), escape_uri_path(request.path)
+    now, path = transactions.db_now(), escape_uri_path(request.path)
     # The fingerprint is a keyed hash of the whole request, including its secrets. The hash also covers the
     # caller, so that another caller cannot confirm a guessed secret by producing the same fingerprint.
     caller = hash_caller(actor)

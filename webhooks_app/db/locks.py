@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 
 from django.db.models import Q, QuerySet
 
-from ..conf import current
 from ..models import PipelineLock
 from . import transactions
 from .transactions import Deferred, Tx
@@ -149,7 +148,7 @@ class ExpiringLock:
 
     def acquire(self, duration: timedelta) -> bool:
         """Hold the lock for `duration` from now. Return False if another worker holds it."""
-        rows = PipelineLock.objects.using(current().DATABASE)
+        rows = PipelineLock.objects.all()
         rows.bulk_create([PipelineLock(name=self._name)], ignore_conflicts=True)
         now_ms = _read_unix_ms()
         return self._hold(Q(value=self._until_ms) | Q(value__lte=now_ms), now_ms, duration)
@@ -171,8 +170,8 @@ class ExpiringLock:
         return is_held
 
     def _select(self, condition: Q) -> QuerySet[PipelineLock]:
-        return PipelineLock.objects.using(current().DATABASE).filter(condition, name=self._name)
+        return PipelineLock.objects.filter(condition, name=self._name)
 
 
 def _read_unix_ms() -> int:
-    return int(transactions.db_now(current().DATABASE).timestamp() * 1000)
+    return int(transactions.db_now().timestamp() * 1000)

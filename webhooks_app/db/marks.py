@@ -9,9 +9,9 @@ from .transactions import Tx
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def read_marks(alias: str, *names: str) -> dict[str, datetime]:
+def read_marks(*names: str) -> dict[str, datetime]:
     """Return the times of those marks that have been set."""
-    rows = PipelineLock.objects.using(alias).filter(name__in=names)
+    rows = PipelineLock.objects.filter(name__in=names)
     return {name: _EPOCH + timedelta(microseconds=value) for name, value in rows.values_list("name", "value")}
 
 

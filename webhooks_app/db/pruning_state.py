@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 from django.db.models import F, QuerySet
 
+from .. import conf
 from ..models import PipelineLock
 from . import transactions
 from .transactions import atomic_with_client_timeouts
@@ -46,58 +47,58 @@ class PruningState:
     claimed_until: datetime | None
 
 
-def load_state(alias: str) -> PruningState:
+def load_state() -> PruningState:
     """Read the state in one query."""
-    rows = PipelineLock.objects.using(alias).filter(name__in=[CHECKPOINT_LOCK, *_NAMES])
+    rows = PipelineLock.objects.filter(name__in=[CHECKPOINT_LOCK, *_NAMES])
     values = {name.removeprefix("prune:"): value for name, value in rows.values_list("name", "value")}
     times = {field: _to_datetime(values.get(field, 0)) for field in _TIME_FIELDS}
     return PruningState(CHECKPOINT_LOCK in values, values.get("request_number", 0), **times)
 
 
-def request_run(alias: str) -> None:
+def request_run() -> None:
     """Ask the workers to prune. If a run is in progress, another one follows it."""
-    now = _prepare_write(alias)
-    with atomic_with_client_timeouts(alias):
-        _select(alias, "request_number").update(value=F("value") + 1)
-        _select(alias, "pending_since").filter(value=0).update(value=_to_value(now))
-        _select(alias, "requested_at").update(value=_to_value(now))
+    now = _prepare_write()
+    with atomic_with_client_timeouts(conf.current().DATABASE):
+        _select("request_number").update(value=F("value") + 1)
+        _select("pending_since").filter(value=0).update(value=_to_value(now))
+        _select("requested_at").update(value=_to_value(now))
 
 
-def record_schedule(alias: str, next_run_in: timedelta | None) -> None:
+def record_schedule(next_run_in: timedelta | None) -> None:
     """Record when the scheduler will request the next run. None means that this is unknown."""
-    now = _prepare_write(alias)
-    _select(alias, "due_at").update(value=0 if next_run_in is None else _to_value(now + next_run_in))
+    now = _prepare_write()
+    _select("due_at").update(value=0 if next_run_in is None else _to_value(now + next_run_in))
 
 
-def record_progress(alias: str) -> None:
+def record_progress() -> None:
     """Record that a run has completed a batch."""
-    _select(alias, "progress_at").update(value=_to_value(_prepare_write(alias)))
+    _select("progress_at").update(value=_to_value(_prepare_write()))
 
 
-def record_failure(alias: str) -> None:
+def record_failure(delivery_alias: str) -> None:
     """Record that a step has failed. Only a finished run clears this."""
-    _select(alias, "failing_since").filter(value=0).update(value=_to_value(_prepare_write(alias)))
+    _select("failing_since").filter(value=0).update(value=_to_value(_prepare_write()))
 
 
-def record_finish(alias: str, request_number: int) -> None:
+def record_finish(request_number: int) -> None:
     """Record that a run has finished. It satisfies the requests up to `request_number`."""
-    record_progress(alias)
-    with atomic_with_client_timeouts(alias):
+    record_progress()
+    with atomic_with_client_timeouts(conf.current().DATABASE):
         # The update changes nothing, but locks the row against a concurrent request.
-        if _select(alias, "request_number").filter(value=request_number).update(value=request_number):
-            _select(alias, "pending_since").update(value=0)
-        _select(alias, "failing_since").update(value=0)
+        if _select("request_number").filter(value=request_number).update(value=request_number):
+            _select("pending_since").update(value=0)
+        _select("failing_since").update(value=0)
 
 
-def _prepare_write(alias: str) -> datetime:
+def _prepare_write() -> datetime:
     """Create the missing rows, and return the database time."""
     rows = [PipelineLock(name=name) for name in _NAMES]
-    PipelineLock.objects.using(alias).bulk_create(rows, ignore_conflicts=True)
-    return transactions.db_now(alias)
+    PipelineLock.objects.bulk_create(rows, ignore_conflicts=True)
+    return transactions.db_now()
 
 
-def _select(alias: str, field: str) -> QuerySet[PipelineLock]:
-    return PipelineLock.objects.using(alias).filter(name=f"prune:{field}")
+def _select(field: str) -> QuerySet[PipelineLock]:
+    return PipelineLock.objects.filter(name=f"prune:{field}")
 
 
 def _to_value(at: datetime) -> int:

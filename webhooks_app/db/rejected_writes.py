@@ -6,6 +6,7 @@ from typing import Final
 
 from django.db import Error, connections
 
+from .. import conf
 from .drivers import sqlstate
 from .marks import read_marks, set_mark
 from .transactions import db_now, run_transaction
@@ -40,13 +41,15 @@ def describe_error(error: Exception) -> str:
     return f"{type(error).__name__}: the database rejects writes, {name}" if name else type(error).__name__
 
 
-def remember_rejection(alias: str, error: Exception) -> None:
+def remember_rejection(error: Exception) -> None:
     """Try to store that a write was rejected. A full disk often still has room for one small row."""
     name = get_rejection(error)
     if name not in (None, READ_ONLY):
         with suppress(Error):
-            now = db_now(alias)
-            run_transaction(alias, lambda tx: set_mark(tx, f"rejected:{name}", now), durable=False)
+            now = db_now()
+            run_transaction(
+                conf.current().DATABASE, lambda tx: set_mark(tx, f"rejected:{name}", now), durable=False
+            )
 
 
 def is_read_only(alias: str) -> bool:
@@ -58,9 +61,9 @@ def is_read_only(alias: str) -> bool:
         return any(str(value).lower() not in ("0", "off") for value in cursor.fetchone())
 
 
-def find_rejection(alias: str) -> str | None:
+def find_rejection() -> str | None:
     """Return why the delivery database rejects the workers' writes, or None if it is not known to."""
-    if is_read_only(alias):
+    if is_read_only(conf.current().DATABASE):
         return READ_ONLY
-    marks = read_marks(alias, *_MARKS)
-    return next((_MARKS[mark] for mark, at in marks.items() if db_now(alias) - at < MAX_REJECTION_AGE), None)
+    marks = read_marks(*_MARKS)
+    return next((_MARKS[mark] for mark, at in marks.items() if db_now() - at < MAX_REJECTION_AGE), None)

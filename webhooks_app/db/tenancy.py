@@ -129,14 +129,14 @@ def is_tenancy_backend_error(error: Exception) -> bool:
 
 
 @contextmanager
-def tolerate_tenancy_errors(alias: str, message: str, *args: object) -> Iterator[None]:
+def tolerate_tenancy_errors(message: str, *args: object) -> Iterator[None]:
     """Continue after the block if the TENANCY class fails in it, and keep an open transaction usable.
 
     The pages and alerts that report a failing class must work without it. Each message is logged at most once
     a minute.
     """
     try:
-        with nullcontext() if current().TENANCY is None else savepoint_if_atomic(alias):
+        with nullcontext() if current().TENANCY is None else savepoint_if_atomic(current().DATABASE):
             yield
     except Exception as error:
         if not is_tenancy_backend_error(error):
@@ -169,33 +169,31 @@ def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
     )
 
 
-def build_suspension_filter(alias: str) -> Q:
+def build_suspension_filter() -> Q:
     """Return a filter for the endpoints whose owner the Tenant or Partner model marks as suspended."""
-    tenants = _select_suspended_tenants(alias).filter(pk=OuterRef("tenant_id"))
-    partners = _select_suspended_partners(alias).filter(pk=OuterRef("partner_id"))
+    tenants = _select_suspended_tenants().filter(pk=OuterRef("tenant_id"))
+    partners = _select_suspended_partners().filter(pk=OuterRef("partner_id"))
     return Q(Exists(tenants)) | Q(Exists(partners))
 
 
-def build_bulk_suspension_filter(alias: str) -> Q:
+def build_bulk_suspension_filter() -> Q:
     """Like `build_suspension_filter()`, but read all suspensions once, which suits thousands of endpoints."""
-    tenants = _select_suspended_tenants(alias).values("pk")
-    partners = _select_suspended_partners(alias).values("pk")
+    tenants = _select_suspended_tenants().values("pk")
+    partners = _select_suspended_partners().values("pk")
     # Without the tests for NULL, the negated filter would exclude the endpoints that lack such an owner.
     has_tenant = Q(tenant_id__isnull=False, tenant_id__in=tenants)
     return has_tenant | Q(partner_id__isnull=False, partner_id__in=partners)
 
 
-def _select_suspended_tenants(alias: str) -> QuerySet[Tenant]:
-    return Tenant.objects.using(alias).filter(
-        Q(suspended_at__isnull=False) | Q(partner__suspended_at__isnull=False)
-    )
+def _select_suspended_tenants() -> QuerySet[Tenant]:
+    return Tenant.objects.filter(Q(suspended_at__isnull=False) | Q(partner__suspended_at__isnull=False))
 
 
-def _select_suspended_partners(alias: str) -> QuerySet[Partner]:
-    return Partner.objects.using(alias).filter(suspended_at__isnull=False)
+def _select_suspended_partners() -> QuerySet[Partner]:
+    return Partner.objects.filter(suspended_at__isnull=False)
 
 
-def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
+def check_not_suspended(endpoint: Endpoint) -> None:
     """Raise Conflict (`tenant_suspended`) if the endpoint's tenant or partner is suspended.
 
     As in the delivery pipeline, both the models and the TENANCY class can suspend an owner.
@@ -204,8 +202,8 @@ def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
     partner_id = endpoint.partner_id
     if (
         is_suspended(tenant_id, partner_id)
-        or (tenant_id is not None and _select_suspended_tenants(alias).filter(pk=tenant_id).exists())
-        or (partner_id is not None and _select_suspended_partners(alias).filter(pk=partner_id).exists())
+        or (tenant_id is not None and _select_suspended_tenants().filter(pk=tenant_id).exists())
+        or (partner_id is not None and _select_suspended_partners().filter(pk=partner_id).exists())
     ):
         raise Conflict("the endpoint's tenant or partner is suspended", code="tenant_suspended")
 
@@ -239,20 +237,20 @@ def load_partner_ids(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
     return {key: partner for key, partner in tx.query(query, {"ids": tenant_ids}) if partner is not None}
 
 
-def load_partner_id(alias: str, tenant_id: str) -> str | None:
+def load_partner_id(delivery_alias: str, tenant_id: str) -> str | None:
     """Return the tenant's partner ID, or None if the tenant is unknown or has no partner."""
-    with open_cursor(alias) as tx:
+    with open_cursor(delivery_alias) as tx:
         return load_partner_ids(tx, [tenant_id]).get(tenant_id)
 
 
-def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
+def load_tenant_ids(partner_id: str) -> Iterable[str | None]:
     """Return the partner's tenant IDs. With a TENANCY class, only tenants that have endpoints are found."""
     backend = get_tenancy_backend()
     if backend is None:
-        return Tenant.objects.using(alias).filter(partner_id=partner_id).values_list("pk", flat=True)
-    endpoints = Endpoint.objects.using(alias).filter(tenant_id__isnull=False, deleted_at__isnull=True)
+        return Tenant.objects.filter(partner_id=partner_id).values_list("pk", flat=True)
+    endpoints = Endpoint.objects.filter(tenant_id__isnull=False, deleted_at__isnull=True)
     tenant_ids = endpoints.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
-    with savepoint_if_atomic(alias):
+    with savepoint_if_atomic(current().DATABASE):
         return [
             tenant_id
             for tenant_id in tenant_ids
@@ -287,7 +285,7 @@ def _load_names_in_parts(tenant_ids: Collection[str]) -> dict[str, str]:
 
 def _ask_for_names(tenant_ids: Collection[str]) -> dict[str, str] | None:
     message = "Could not look up the names of tenants. Their IDs are shown instead."
-    with tolerate_tenancy_errors(current().DATABASE, message), _use_naming_method("names_of") as method:
+    with tolerate_tenancy_errors(message), _use_naming_method("names_of") as method:
         names = {} if method is None else method(tenant_ids)
         # The keys can be primary keys, and the names can be lazy translations.
         return {str(stringify_id(key)): str(name) for key, name in names.items() if name}
@@ -303,18 +301,18 @@ def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:
         row.owner_name = names.get(row.tenant_id or "") or row.tenant_id or row.partner_id or ""
 
 
-def find_tenants(alias: str, text: str, limit: int) -> list[str]:
+def find_tenants(text: str, limit: int) -> list[str]:
     """Search for tenants through the TENANCY class, or else by ID prefix. An empty string matches all."""
     if _get_naming_method("find_tenants") is not None:
         return find_tenants_by_name(text, limit)
-    rows = Tenant.objects.using(alias).filter(pk__istartswith=text).order_by("pk")
+    rows = Tenant.objects.filter(pk__istartswith=text).order_by("pk")
     return list(rows.values_list("pk", flat=True)[:limit])
 
 
 def find_tenants_by_name(text: str, limit: int) -> list[str]:
     """Search for tenants through the TENANCY class. A missing or failing search finds nothing."""
     message = "Could not search for tenants by name."
-    with tolerate_tenancy_errors(current().DATABASE, message), _use_naming_method("find_tenants") as method:
+    with tolerate_tenancy_errors(message), _use_naming_method("find_tenants") as method:
         found = [] if method is None else method(text)
         if isinstance(found, QuerySet):  # Iterating over it would load all of its rows.
             found = found[:limit]
@@ -341,9 +339,9 @@ def resolve_tenant_rate(tenant_id: str | None, stored_rate: Rate | None = None) 
         raise error from None
 
 
-def find_tenant_rate(alias: str, tenant_id: str | None, stored_rate: Rate | None) -> Rate | None:
+def find_tenant_rate(tenant_id: str | None, stored_rate: Rate | None) -> Rate | None:
     """Like `resolve_tenant_rate()`, but for a report, which continues without the rate if the class fails."""
-    with tolerate_tenancy_errors(alias, "Could not look up the rate limit of tenant %r.", tenant_id):
+    with tolerate_tenancy_errors("Could not look up the rate limit of tenant %r.", tenant_id):
         return resolve_tenant_rate(tenant_id, stored_rate)
     return None
 
@@ -371,7 +369,7 @@ class Retention:
         return now - timedelta(days=min(map(self.days, tenant_ids)))
 
 
-def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
+def load_retention(*, keep_on_error: bool = False) -> Retention:
     """Return the retention periods of all tenants. The Tenant table is read once.
 
     If `keep_on_error` is true, an exception from the TENANCY class is logged instead of raised, and the
@@ -383,7 +381,7 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
             lru_cache(maxsize=None)(_resolve_days_or_keep_data if keep_on_error else resolve_retention_days),
             0,
         )
-    with open_cursor(alias) as tx:
+    with open_cursor() as tx:
         query = "SELECT id, retention_days FROM webhooks_app_tenant WHERE retention_days > 0"
         overrides: dict[str | None, int] = dict(tx.query(query))
     shortest = min([default, *overrides.values()])
@@ -391,22 +389,22 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
 
 
 def _resolve_days_or_keep_data(tenant_id: str | None) -> int:
-    return find_retention_days(current().DATABASE, tenant_id) or UNKNOWN_RETENTION_DAYS
+    return find_retention_days(tenant_id) or UNKNOWN_RETENTION_DAYS
 
 
-def find_retention_days(alias: str, tenant_id: str | None) -> int | None:
+def find_retention_days(tenant_id: str | None) -> int | None:
     """Like `load_retention_days()`, but return None if the TENANCY class fails."""
     message = "Could not look up the retention period of tenant %r. Its data is kept."
-    with tolerate_tenancy_errors(alias, message, tenant_id):
-        return load_retention_days(alias, tenant_id)
+    with tolerate_tenancy_errors(message, tenant_id):
+        return load_retention_days(tenant_id)
     return None
 
 
-def load_retention_days(alias: str, tenant_id: str | None) -> int:
+def load_retention_days(tenant_id: str | None) -> int:
     """Look up one tenant's retention period in days."""
     if tenant_id is None or get_tenancy_backend() is not None:
         return resolve_retention_days(tenant_id)
-    rows = Tenant.objects.using(alias).filter(pk=tenant_id)
+    rows = Tenant.objects.filter(pk=tenant_id)
     return resolve_retention_days(tenant_id, rows.values_list("retention_days", flat=True).first())
 
 

@@ -19,6 +19,7 @@ from django.db import DatabaseError, InterfaceError, InternalError, OperationalE
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils import timezone
 
+from .. import conf
 from .batching import BatchCursor, Result, supports_batching
 from .dialect import Dialect, Params, Row, get_dialect, postgresql
 from .dialect.base import Table
@@ -157,8 +158,12 @@ class Tx:
 
 
 @contextmanager
-def open_cursor(alias: str, *, skip_locked: bool = False) -> Iterator[Tx]:
-    """Yield a `Tx` without starting a transaction, for reads or for use inside the caller's transaction."""
+def open_cursor(alias: str | None = None, *, skip_locked: bool = False) -> Iterator[Tx]:
+    """Yield a `Tx` without starting a transaction, for reads or for use inside the caller's transaction.
+
+    `alias` defaults to the delivery database.
+    """
+    alias = alias or conf.current().DATABASE
     connection = connections[alias]
     with connection.cursor() as cursor:
         yield Tx(alias, cursor, get_dialect(connection), skip_locked)
@@ -300,18 +305,18 @@ def _atomic_with_local_timeouts(connection: Any) -> Iterator[None]:
 
 
 @contextmanager
-def atomic_with_client_timeouts(alias: str) -> Iterator[None]:
+def atomic_with_client_timeouts(delivery_alias: str) -> Iterator[None]:
     """Run an atomic block whose locks are released if this process dies or freezes.
 
     Unlike `run_transaction()`, this neither limits nor retries statements. Inside a transaction of the
     caller, it changes no settings.
     """
-    connection = connections[alias]
+    connection = connections[delivery_alias]
     settings: dict[str, str] = {}
     if connection.vendor == "postgresql" and connection.get_autocommit():
         settings["idle_in_transaction_session_timeout"] = postgresql.IDLE_TRANSACTION_TIMEOUT
         settings |= _get_tcp_settings(connection)
-    with transaction.atomic(using=alias):
+    with transaction.atomic(using=delivery_alias):
         if settings:
             with _forget_rejected_tcp_timeout():
                 execute_directly(connection, format_local_settings(settings))
@@ -448,9 +453,12 @@ def parse_db_time(value: object) -> datetime:
     return translate(value if isinstance(value, datetime) else timezone.now())
 
 
-def db_now(alias: str) -> datetime:
-    """Return the database server's current time. On SQLite, this is the time of the local machine."""
-    connection = connections[alias]
+def db_now(alias: str | None = None) -> datetime:
+    """Return the database server's current time. On SQLite, this is the time of the local machine.
+
+    `alias` defaults to the delivery database.
+    """
+    connection = connections[alias or conf.current().DATABASE]
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {get_dialect(connection).now_sql}")
         (now,) = cursor.fetchone()

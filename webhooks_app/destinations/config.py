@@ -192,10 +192,10 @@ _READ_CONFIGS: Final = f"""
 """
 
 
-def load_configs(alias: str, endpoint_ids: Collection[int]) -> dict[int, EndpointConfig]:
+def load_configs(delivery_alias: str, endpoint_ids: Collection[int]) -> dict[int, EndpointConfig]:
     """Load endpoints and their secrets in one query. IDs that no longer exist are omitted."""
-    rows = fetch_rows(alias, _READ_CONFIGS, {"ids": endpoint_ids})
-    dialect = get_dialect(connections[alias])
+    rows = fetch_rows(delivery_alias, _READ_CONFIGS, {"ids": endpoint_ids})
+    dialect = get_dialect(connections[delivery_alias])
     secrets: dict[tuple[Any, ...], list[_SecretRow]] = {}
     for *columns, version, scheme, sealed, expires_at in rows:
         endpoint_secrets = secrets.setdefault(tuple(columns), [])
@@ -215,19 +215,19 @@ def _parse_endpoint(columns: Iterable[Any]) -> _EndpointRow:
     )
 
 
-def load_config(alias: str, endpoint: Endpoint) -> EndpointConfig:
+def load_config(endpoint: Endpoint) -> EndpointConfig:
     """Load the secrets of an endpoint that is already in memory, in one query."""
-    return _build_config(endpoint, _load_secrets(alias, endpoint))
+    return _build_config(endpoint, _load_secrets(endpoint))
 
 
-def load_keys(alias: str, endpoint: Endpoint, now: datetime) -> list[SigningKey]:
+def load_keys(endpoint: Endpoint, now: datetime) -> list[SigningKey]:
     """Load only an endpoint's currently valid signing keys, newest first."""
-    keys = _decrypt_keys(endpoint, _load_secrets(alias, endpoint))
+    keys = _decrypt_keys(endpoint, _load_secrets(endpoint))
     return [key.signing for key in keys if key.until > now.timestamp()]
 
 
-def _load_secrets(alias: str, endpoint: Endpoint) -> list[_SecretRow]:
-    rows = EndpointSecret.objects.using(alias).filter(endpoint_id=endpoint.pk).order_by("-version")
+def _load_secrets(endpoint: Endpoint) -> list[_SecretRow]:
+    rows = EndpointSecret.objects.filter(endpoint_id=endpoint.pk).order_by("-version")
     return list(map(_SecretRow._make, rows.values_list(*_SecretRow._fields)))
 
 

@@ -10,6 +10,7 @@ from datetime import datetime
 from functools import partial
 from time import monotonic
 
+from .. import conf
 from ..core.errors.credentials import OUTAGE_ERRORS
 from ..core.secrets.references import ReferencedKey
 from ..core.signing import SigningKey
@@ -42,14 +43,14 @@ def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
     return resolved
 
 
-def load_resolved_keys(alias: str, endpoint: Endpoint, now: datetime) -> list[SigningKey]:
+def load_resolved_keys(endpoint: Endpoint, now: datetime) -> list[SigningKey]:
     """Load an endpoint's valid signing keys, and look up any that are references. Raise CredentialError."""
-    keys = load_keys(alias, endpoint, now)
+    keys = load_keys(endpoint, now)
     if not any(isinstance(each.key, ReferencedKey) for each in keys):
         return keys
-    config = load_configs(alias, [endpoint.pk]).get(endpoint.pk)
+    config = load_configs(conf.current().DATABASE, [endpoint.pk]).get(endpoint.pk)
     if config is None or config.secret_scope is None:  # The endpoint was changed concurrently.
-        return load_keys(alias, endpoint, now)
+        return load_keys(endpoint, now)
     resolver = Resolver(config.secret_scope, config.url, monotonic() + TIMEOUT_SECONDS)
     return [key.signing for key in _resolve_active_keys(config, resolver, now.timestamp())]
 

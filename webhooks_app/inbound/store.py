@@ -125,7 +125,7 @@ def store_events(
             for storage_id in sorted(assigned)
         ]
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
-            with open_cursor(alias) as tx:
+            with open_cursor() as tx:
                 tx.insert("webhooks_app_inboundevent", column_types, values, suffix=_COUNT_DUPLICATE_SQL)
                 has_different_duplicates = tx.rowcount < len(values)
             if not has_collision(rows, assigned):

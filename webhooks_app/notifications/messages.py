@@ -70,17 +70,16 @@ def build_message(
     endpoint = incident.endpoint
     if failure is None and incident.failure:
         failure = LatestFailure(**incident.failure)
-    alias = current().DATABASE
     cause = None
     if stage is Stage.NOT_POLLED:
         cause = NOT_POLLED_CAUSE
     elif failure:
         cause = explain_failure(failure, possessive="Your", url=endpoint.url)
-        cause = SignatureAdvisor(alias, [endpoint]).advise(cause, endpoint, failure.request)
+        cause = SignatureAdvisor([endpoint]).advise(cause, endpoint, failure.request)
     needs_code = cause is not None and cause.concerns_signature and stage is not Stage.RECOVERED
     # A project that gives a URL of its own may show the portal elsewhere, such as in a frame.
     verification_url = build_verification_url(endpoint) if needs_code and not contact.portal_url else ""
-    account = load_account(alias, endpoint, db_now(alias))
+    account = load_account(endpoint, db_now())
     recover_since = account.recovery_since if stage is Stage.RECOVERED else None
     with translation.override(contact.language or settings.LANGUAGE_CODE):
         context = {

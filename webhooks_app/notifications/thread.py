@@ -48,29 +48,27 @@ def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
 
 def _send_messages(should_stop: Callable[[], bool]) -> None:
     """Track outages of the network, and send the alerts and the owner emails that are due."""
-    alias = current().DATABASE
     locks = PipelineLock.objects.all()
     # The row is created first, so that the doctor also notices if no run ever completes.
-    locks.get_or_create(name=NOTIFICATIONS_COMPLETED, defaults={"value": _read_unix_time(alias)})
+    locks.get_or_create(name=NOTIFICATIONS_COMPLETED, defaults={"value": _read_unix_time()})
     try:
-        track_outage(alias)
+        track_outage()
     finally:  # An error in one step must not prevent the later ones.
         try:
             send_alerts()
         finally:
             send_owner_emails(should_stop, max_seconds=MAX_EMAIL_SECONDS)
-    locks.filter(name=NOTIFICATIONS_COMPLETED).update(value=_read_unix_time(alias))
-    delete_settled_downtimes(alias)
+    locks.filter(name=NOTIFICATIONS_COMPLETED).update(value=_read_unix_time())
+    delete_settled_downtimes()
 
 
-def _read_unix_time(alias: str) -> int:
-    return int(transactions.db_now(alias).timestamp())
+def _read_unix_time() -> int:
+    return int(transactions.db_now().timestamp())
 
 
 def _claim_turn(lock_name: str, min_seconds: float) -> bool:
     """Record a run and return True, unless any worker started one within the last `min_seconds`."""
-    alias = current().DATABASE
-    now = _read_unix_time(alias)
+    now = _read_unix_time()
     locks = PipelineLock.objects.all()
     locks.get_or_create(name=lock_name)
     # A time in the future means that the database's clock was set back.

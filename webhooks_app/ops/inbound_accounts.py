@@ -16,7 +16,7 @@ def list_accounts() -> list[InboundAccount]:
     A function can serve any number of tenants, so its accounts are combined into one for each provider.
     """
     settings = current()
-    rows = InboundAccount.objects.using(settings.DATABASE)
+    rows = InboundAccount.objects.all()
     if not settings.INBOUND_SECRETS:
         return []
     if isinstance(settings.INBOUND_SECRETS, str):

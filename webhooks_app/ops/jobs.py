@@ -3,7 +3,6 @@
 from datetime import datetime, timedelta
 from typing import Final
 
-from .. import conf
 from ..actions.deliveries.cancel import select_queued
 from ..actions.jobs.job import ACTIVE_STATES, CLAIM_SECONDS, UNCOUNTED
 from ..core.counts import LowerBound
@@ -67,7 +66,7 @@ def _awaits_requests(job: Job) -> bool:
 
 def _has_pending_deliveries(job: Job) -> bool:
     """Search a bounded part of the endpoint's queue. A job does not queue at the priority of new events."""
-    pending = select_queued(conf.current().DATABASE, job.endpoint_id or 0)
+    pending = select_queued(job.endpoint_id or 0)
     first = pending.filter(priority__gt=Delivery.Priority.LIVE).values("pk")[:MAX_COUNTED]
     rows = Delivery.objects.filter(pk__in=first)
     if job.kind == Job.Kind.HASTEN:  # It does not restart the retry schedule.

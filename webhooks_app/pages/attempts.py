@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
-from .. import conf
 from ..core.errors.causes import Cause, format_status
 from ..core.errors.signatures import excuse_forged_test, may_concern_signature
 from ..core.states import AttemptResult
@@ -112,7 +111,7 @@ def describe_attempt(
     if cause and attempt.trigger == Attempt.Trigger.FORGED:
         cause = excuse_forged_test(cause)
     elif cause and may_concern_signature(cause) and hasattr(attempt, "endpoint"):
-        advisor = advisor or SignatureAdvisor(conf.current().DATABASE, [attempt.endpoint])
+        advisor = advisor or SignatureAdvisor([attempt.endpoint])
         request = describe_request(
             attempt.created_at,
             trigger=attempt.trigger,

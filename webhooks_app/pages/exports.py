@@ -52,7 +52,7 @@ class _ExportResponse(StreamingHttpResponse):
 
 def select_attempts(deliveries: QuerySet[Delivery]) -> QuerySet[Attempt]:
     """Return the attempts of these deliveries."""
-    return Attempt.objects.using(deliveries.db).filter(delivery__in=deliveries.order_by().values("pk"))
+    return Attempt.objects.filter(delivery__in=deliveries.order_by().values("pk"))
 
 
 def stream_export(

@@ -24,7 +24,6 @@ from django.core import signing
 from django.http import HttpRequest, HttpResponse
 from django.utils.cache import add_never_cache_headers
 
-from .. import conf
 from ..actions.access.portal_links import SESSION_COOKIE
 from ..db.transactions import open_cursor
 from ..models import Delivery, EndpointState, Job
@@ -109,7 +108,7 @@ def _get_salt(request: HttpRequest) -> str:
 def _read_rows(kind: str, ids: list[int]) -> Iterable[Sequence[Any]]:
     if kind == "states":  # The ORM returns the same types as on the page, whatever the database.
         return EndpointState.objects.filter(pk__in=ids).order_by("pk").values_list(*_STATE_FIELDS)
-    with open_cursor(conf.current().DATABASE) as tx:
+    with open_cursor() as tx:
         return tx.query(_QUERIES[kind], {"ids": ids})
 
 

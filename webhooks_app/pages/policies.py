@@ -6,7 +6,6 @@ from typing import Final
 
 from django.utils.translation import gettext, ngettext
 
-from .. import conf
 from ..core.retries.policies import DAY, Policy
 from ..core.retries.retry_plan import plan_retries
 from ..db.tenancy import load_retention
@@ -33,7 +32,7 @@ def format_span(seconds: float) -> str:
 
 def load_retention_seconds(tenant_id: str | None) -> float:
     """Return how long a tenant's events are stored. No retry is made after that time."""
-    return load_retention(conf.current().DATABASE, keep_on_error=True).days(tenant_id) * DAY
+    return load_retention(keep_on_error=True).days(tenant_id) * DAY
 
 
 def describe_retries(policy: Policy, retention_seconds: float) -> str:

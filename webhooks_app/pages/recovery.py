@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 from django.utils import timezone
 from django.utils.translation import gettext
 
-from .. import conf
 from ..actions.access.actor import WEBHOOKS_MANAGE, Actor
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import MissedEvent
@@ -98,7 +97,7 @@ def start_recovery(
 
 def find_history_start(endpoint: Endpoint) -> datetime:
     """Return when the endpoint was added, or when an older event occurred that was queued and missed."""
-    failed_at = find_first_failed_time(conf.current().DATABASE, endpoint.pk)
+    failed_at = find_first_failed_time(endpoint.pk)
     return min(endpoint.created_at, failed_at or endpoint.created_at)
 
 
@@ -122,9 +121,8 @@ def list_recovery_presets(
     `failure_start` is when the first event occurred that the endpoint's failures affected. By default, it is
     estimated from the first failure.
     """
-    alias = conf.current().DATABASE
     now = timezone.now()
-    account = load_account(alias, endpoint, now, partner_id=get_partner_id(actor))
+    account = load_account(endpoint, now, partner_id=get_partner_id(actor))
     failure_start = failure_start or _estimate_failure_start(endpoint)
     created_at = endpoint.created_at
     # A preset starts no earlier than the endpoint's creation, unless an older event was queued and missed.

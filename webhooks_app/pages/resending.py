@@ -6,7 +6,6 @@ from typing import Final
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
-from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import select_forbidden_types
 from ..actions.deliveries.attempt import check_event_sendable, is_gap_notice
@@ -63,7 +62,7 @@ def explain_unsendable_event(actor: Actor, delivery: Delivery) -> str:
 def explain_unavailable_endpoint(delivery: Delivery) -> str:
     """Return why a delivery's endpoint accepts no resends at the moment, or "" if it does."""
     try:
-        check_not_suspended(conf.current().DATABASE, delivery.endpoint)
+        check_not_suspended(delivery.endpoint)
     except Conflict:
         return gettext("The customer is suspended.")
     return gettext("The endpoint is disabled.") if DISABLED.is_met(delivery.endpoint) else ""

@@ -96,7 +96,7 @@ class RequestDisplay:
         self._delivery = delivery
         self._show_settings = show_settings
         self._show_query = show_query
-        self._config = load_config(conf.current().DATABASE, endpoint)
+        self._config = load_config(endpoint)
         self._content = (
             _render_contents(endpoint, self._config, [delivery], with_cancelled=True)[0] if delivery else None
         )

@@ -5,7 +5,6 @@ from typing import Any, Final
 
 from django.utils.translation import gettext
 
-from .. import conf
 from ..core.json.stored_json import read_spans
 from ..core.retries.retry import count_held_seconds
 from ..db.transactions import db_now
@@ -33,9 +32,8 @@ def get_late_arrival(delivery: Delivery, listed_at: datetime) -> datetime | None
 
 def describe_delivery_wait(delivery: Delivery, settings_url: str = "") -> dict[str, Any]:
     """Return the context of `parts/delivery_wait.html`."""
-    alias = conf.current().DATABASE
-    now = db_now(alias)
-    wait = measure_wait(alias, delivery, now) if hasattr(delivery, "endpoint") else None
+    now = db_now()
+    wait = measure_wait(delivery, now) if hasattr(delivery, "endpoint") else None
     if wait is None:
         return {}
     if delivery.attempts:
@@ -44,7 +42,7 @@ def describe_delivery_wait(delivery: Delivery, settings_url: str = "") -> dict[s
         message = gettext("It has waited {span} for its first attempt so far.")
     sentences = [message.format(span=format_wait(wait.seconds)), *_list_stored_causes(delivery, wait)]
     if not delivery.attempts:
-        account = load_account(alias, delivery.endpoint, now)
+        account = load_account(delivery.endpoint, now)
         if account.concurrency_hold:
             sentences.append(get_waiting_reason(account, settings_url))
     return {"ready_at": wait.since, "text": join_sentences(sentences), "now": now}
@@ -64,7 +62,7 @@ def _list_stored_causes(delivery: Delivery, wait: Wait) -> list[str]:
 
 def describe_endpoint_waits(endpoint: Endpoint, now: datetime) -> dict[str, Any]:
     """Return the context of `parts/endpoint_waits.html`. It is empty if all waits were short."""
-    waits = summarize_waits(conf.current().DATABASE, endpoint, now)
+    waits = summarize_waits(endpoint, now)
     if waits is None or waits.longest.seconds < LATE_SECONDS:
         return {}
     return {

@@ -14,7 +14,6 @@ from django.utils.timezone import localtime
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
-from .. import conf
 from ..actions.endpoints.keys import get_current_schemes
 from ..core.chat.responses import find_chat_target
 from ..core.errors.causes import explain_failure, format_status
@@ -357,9 +356,7 @@ def build_endpoint_rows(
 
     `possessive` starts a failure message, such as "Your".
     """
-    summaries = summarize_endpoints(
-        conf.current().DATABASE, endpoints, now, possessive=possessive, partner_id=partner_id
-    )
+    summaries = summarize_endpoints(endpoints, now, possessive=possessive, partner_id=partner_id)
     owner_reason = explain_shared_owner(endpoints)
     hour_starts = _list_hours(now)
     return [

@@ -299,7 +299,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     request_display = RequestDisplay(delivery.endpoint, delivery, show_query=may_read_query_strings(actor))
     url = delivery.endpoint.url
     explainer = FailureExplainer()
-    advisor = SignatureAdvisor(conf.current().DATABASE, [delivery.endpoint])
+    advisor = SignatureAdvisor([delivery.endpoint])
     details = [
         describe_attempt(
             each,

@@ -4,7 +4,6 @@ from typing import Any
 
 from django.utils import timezone
 
-from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.endpoints.url_verification import is_unverified
@@ -17,9 +16,8 @@ from ..pages.readiness import get_page_status
 
 def load_endpoint_account(actor: Actor, endpoint: Endpoint, *, expects_counts: bool = False) -> Account:
     """Return the endpoint's undelivered events, as far as the actor may see them."""
-    alias = conf.current().DATABASE
     ledger = Ledger(
-        alias, [endpoint], timezone.now(), partner_id=get_partner_id(actor), expects_counts=expects_counts
+        [endpoint], timezone.now(), partner_id=get_partner_id(actor), expects_counts=expects_counts
     )
     return Account(ledger, endpoint)
 

@@ -91,7 +91,7 @@ def _list_endpoint_choices(actor: Actor, selected: Endpoint | None) -> list[tupl
 
 def _group_response_rules(actor: Actor) -> dict[tuple[str, ...], list[str]]:
     """Return the names of the HTTP endpoints by their rules, or else the rules of a new endpoint."""
-    retention = load_retention(conf.current().DATABASE, keep_on_error=True)
+    retention = load_retention(keep_on_error=True)
     rows = list(visible_endpoints(actor).filter(kind=HTTPS).order_by("-pk")[:MAX_ENDPOINTS_LISTED])
     mark_namesakes(rows)
     groups: dict[tuple[str, ...], list[str]] = {}

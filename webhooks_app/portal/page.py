@@ -400,7 +400,7 @@ def _get_account_name(actor: Actor) -> str:
 def _describe_retention(actor: Actor) -> str:
     """Return how long the account's events are kept, or "" if the TENANCY class fails."""
     tenant_id = actor.scope_id if actor.scope == "tenant" else None
-    days = find_retention_days(conf.current().DATABASE, tenant_id)
+    days = find_retention_days(tenant_id)
     if days is None:
         return ""
     text = ngettext("Events are kept for {count} day.", "Events are kept for {count} days.", days)

@@ -9,7 +9,6 @@ from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
 from django.utils import timezone
 
-from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.attempt import send_test
@@ -114,7 +113,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 
 def _render_activity(request: HttpRequest, actor: Actor, endpoint: Endpoint) -> HttpResponse:
     period = PERIODS.get(request.GET["period"], PERIODS["24h"])
-    report = build_report(conf.current().DATABASE, endpoint, period, partner_id=get_partner_id(actor))
+    report = build_report(endpoint, period, partner_id=get_partner_id(actor))
     return render(
         request,
         "activity",

@@ -50,10 +50,10 @@ class TopicEvent(NamedTuple):
     time: datetime | None = None
 
 
-def build_drafts(alias: str, events: Sequence[TopicEvent]) -> list[Draft]:
+def build_drafts(events: Sequence[TopicEvent]) -> list[Draft]:
     """Validate events for the outbox. Raises InvalidEvent with a path that starts with the event's index."""
-    get_days = cache(partial(load_retention_days, alias))
-    drafts = prepare_many([event.arguments for event in events], alias)
+    get_days = cache(partial(load_retention_days))
+    drafts = prepare_many([event.arguments for event in events], current().DATABASE)
     for event, draft in zip(events, drafts, strict=True):
         draft.attributes = encode_unchecked(event.attributes).decode() if event.attributes else None
         draft.original_time = event.time

@@ -5,7 +5,6 @@ import math
 import threading
 import time
 
-from ..conf import current
 from ..db.kept_connections import KeptConnections
 from ..inbound.processing import (
     CLAIM_DURATION,
@@ -61,30 +60,29 @@ class InboundThreads(BackgroundThread):
         return bool(self._running)
 
     def _poll(self) -> None:
-        alias = current().DATABASE
         self._abandon_hung_handlers()
         self._connections.close_idle(MAX_IDLE_CONNECTION_SECONDS)
         running = [event for event, _ in tuple(self._running.values())]
         if running and time.monotonic() - self._extended_at >= self._interval:
-            extend_claims(alias, running)
+            extend_claims(running)
             self._extended_at = time.monotonic()
         free_threads = 0 if self._stopping.is_set() else MAX_HANDLER_THREADS - len(self._running)
         if not free_threads:
             return
         if self._candidates and time.monotonic() - self._triaged_at < MAX_CANDIDATE_AGE_SECONDS:
-            claimed = self._claim_next_candidates(alias, free_threads)
+            claimed = self._claim_next_candidates(free_threads)
         else:
-            claimed = self._triage_and_claim(alias, free_threads, skip_suspects=any(map(is_suspect, running)))
+            claimed = self._triage_and_claim(free_threads, skip_suspects=any(map(is_suspect, running)))
         for index, event in enumerate(claimed):
             try:
                 self._start(event)
             except Exception:  # The thread limit is reached.
-                release_claims(alias, claimed[index:])
+                release_claims(claimed[index:])
                 raise
 
-    def _triage_and_claim(self, alias: str, limit: int, *, skip_suspects: bool) -> list[InboundEvent]:
-        triage = triage_events(alias, skip_suspects=skip_suspects)
-        claimed = claim_events(alias, limit, triage.candidates) if triage.candidates else []
+    def _triage_and_claim(self, limit: int, *, skip_suspects: bool) -> list[InboundEvent]:
+        triage = triage_events(skip_suspects=skip_suspects)
+        claimed = claim_events(limit, triage.candidates) if triage.candidates else []
         keys = {event.pk for event in claimed}
         others = [event for event in triage.candidates if event.pk not in keys and not is_suspect(event)]
         self._candidates = others if len(claimed) == limit else []
@@ -93,9 +91,9 @@ class InboundThreads(BackgroundThread):
             self._wakeup.set()
         return claimed
 
-    def _claim_next_candidates(self, alias: str, limit: int) -> list[InboundEvent]:
+    def _claim_next_candidates(self, limit: int) -> list[InboundEvent]:
         """Continue with the last triage's events, so that a backlog is not read again for each of them."""
-        claimed = claim_events(alias, limit, self._candidates[:limit], records_progress=False)
+        claimed = claim_events(limit, self._candidates[:limit], records_progress=False)
         del self._candidates[:limit]
         if len(claimed) < limit:  # They have run out, or another worker has taken them.
             self._candidates = []
@@ -123,7 +121,7 @@ class InboundThreads(BackgroundThread):
     def _run_handlers(self, event: InboundEvent) -> None:
         try:
             with self._connections.use():
-                process_event(current().DATABASE, event)
+                process_event(event)
         except BaseException:  # The claim will expire, and the event will be retried.
             logger.exception("Could not record the result of inbound event %s.", event.pk)
         finally:

@@ -70,7 +70,7 @@ def fan_out() -> int:
     alias, events = current().DATABASE, 0
     clear_backoffs()  # No loop comes back later for postponed work.
     if has_tenancy_backend():
-        resolve_partners(alias)
+        resolve_partners()
     for source in (*current().OUTBOX_DATABASES, None):
         with skip_if_unavailable(source or alias):
             while True:
@@ -85,17 +85,21 @@ def fan_out() -> int:
 
 def deliver(endpoint_ids: Collection[int] | None = None) -> int:
     """Send all due deliveries, optionally only to `endpoint_ids`. Return the number of recorded attempts."""
-    alias, configs, attempts = current().DATABASE, ConfigCache(), 0
+    configs = ConfigCache()
+    attempts = 0
     while True:
-        lease = claim_deliveries(alias, Capacity(REQUEST_SLOTS, REQUEST_SLOTS), db_now(alias), endpoint_ids)
+        lease = claim_deliveries(
+            current().DATABASE, Capacity(REQUEST_SLOTS, REQUEST_SLOTS), db_now(), endpoint_ids
+        )
         announce.report_lease(lease)
         if lease.groups or lease.lost:
-            attempts += _send(alias, lease, configs)
+            attempts += _send(lease, configs)
         elif not lease.has_more:
             return attempts
 
 
-def _send(alias: str, lease: Lease, configs: ConfigCache) -> int:
+def _send(lease: Lease, configs: ConfigCache) -> int:
+    alias = current().DATABASE
     in_flight = prepare_sending(alias, lease, configs)
     for steps in in_flight.iter_send_steps(lambda: False):
         run_steps(steps, post)

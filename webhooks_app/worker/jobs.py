@@ -9,7 +9,6 @@ from django.db.models.functions import Coalesce, RowNumber
 
 from ..actions.jobs.job import ACTIVE_STATES, QUEUE, build_unclaimed_filter
 from ..actions.jobs.runner import run_batch
-from ..conf import current
 from ..db import transactions
 from ..db.locks import ExpiringLock
 from ..db.switchover import close_read_only_connections
@@ -33,14 +32,14 @@ def run_jobs(
         stopping: called between batches. If it returns True, the function returns.
         sleep: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
     """
-    alias, has_run = current().DATABASE, False
-    while (job_ids := _get_next_jobs(alias)) and may_take_work():
+    has_run = False
+    while (job_ids := _get_next_jobs()) and may_take_work():
         has_claimed = False
         for job_id in job_ids:
             if stopping():
                 return has_run
             started = time.monotonic()
-            if run_batch(alias, job_id):
+            if run_batch(job_id):
                 has_run = has_claimed = True
             sleep(get_job_delay(time.monotonic() - started))
         if not has_claimed:  # A locked job stays in the list.
@@ -48,15 +47,15 @@ def run_jobs(
     return has_run
 
 
-def _get_next_jobs(alias: str) -> list[int]:
+def _get_next_jobs() -> list[int]:
     """Return the next unclaimed job of each queue, least recently run first.
 
     Erasures and withdrawals concern different customers, so those of one queue take turns. Other jobs run
     oldest first, which keeps their events in order. A broadcast also waits for a claimed earlier one.
     """
     is_broadcast = Q(kind=Job.Kind.BROADCAST)
-    broadcasts = Job.objects.using(alias).filter(is_broadcast, state__in=ACTIVE_STATES).order_by("pk")
-    jobs = _get_unclaimed_jobs(alias).filter(~is_broadcast | Q(pk__in=broadcasts.values("pk")[:1]))
+    broadcasts = Job.objects.filter(is_broadcast, state__in=ACTIVE_STATES).order_by("pk")
+    jobs = _get_unclaimed_jobs().filter(~is_broadcast | Q(pk__in=broadcasts.values("pk")[:1]))
     # For an unclaimed job, `claimed_until` is when its last batch ended.
     idle_since = Coalesce("claimed_until", "created_at")
     turn = Case(When(kind__in=(Job.Kind.ERASE, Job.Kind.WITHDRAW), then=idle_since))
@@ -65,10 +64,8 @@ def _get_next_jobs(alias: str) -> list[int]:
     return list(first.values_list("pk", flat=True)[:MAX_JOBS_PER_ROUND])
 
 
-def _get_unclaimed_jobs(alias: str) -> QuerySet[Job]:
-    return Job.objects.using(alias).filter(
-        build_unclaimed_filter(transactions.db_now(alias)), state__in=ACTIVE_STATES
-    )
+def _get_unclaimed_jobs() -> QuerySet[Job]:
+    return Job.objects.filter(build_unclaimed_filter(transactions.db_now()), state__in=ACTIVE_STATES)
 
 
 # The name of the lock that lets one process at a time run jobs.
@@ -95,7 +92,7 @@ class JobThread(BackgroundThread):
     def _poll(self) -> None:
         # The first query does not need the database's time, which halves the cost of an idle poll.
         has_active_jobs = Job.objects.filter(state__in=ACTIVE_STATES).exists()
-        if has_active_jobs and _get_unclaimed_jobs(current().DATABASE).exists():
+        if has_active_jobs and _get_unclaimed_jobs().exists():
             has_run = run_jobs(stopping=lambda: not self._prepare_batch(), sleep=self._stopping.wait)
             if self._run_lock.release() and has_run:
                 self._wakeup.set()  # A job may have been created while this thread held the lock.

@@ -44,12 +44,12 @@ class ListenerThread(BackgroundThread):
         self._has_calls = True
         super().wake()
 
-    def check_for_calls(self, alias: str) -> bool:
+    def check_for_calls(self) -> bool:
         """Return whether a check is due and finds waiting calls. It uses the caller's connection."""
         if time.monotonic() < self._check_at:
             return False
         self._check_at = time.monotonic() + CHECK_SECONDS
-        return has_waiting_calls(alias)
+        return has_waiting_calls()
 
     def log_slow_call(self) -> None:
         """Log the call in progress if it seems to hang, at most once a minute. Another thread calls this."""

@@ -88,7 +88,7 @@ class Worker:
     """
 
     def __init__(self, *, poll_seconds: float | None = None, shared_times: SharedTimes | None = None) -> None:
-        self.alias = current().DATABASE
+        self._delivery_alias = current().DATABASE
         self.senders = build_senders()
         self.configs = ConfigCache()
         self.bulk_throttle = BulkThrottle()
@@ -100,7 +100,7 @@ class Worker:
         self._schedule = Schedule(shared_times or SharedTimes())
         self._max_wait_seconds = MAX_WAIT_SECONDS if shared_times is None else CHECK_SECONDS
         self._scheduler = SchedulerState()
-        self._recorder = Recorder(self.alias)
+        self._recorder = Recorder(self._delivery_alias)
         # The capacity is updated as requests start and finish, because recounting thousands of open requests
         # would be slow.
         self._capacity = Capacity.for_worker(self.senders.max_requests)
@@ -169,7 +169,7 @@ class Worker:
         try:
             self._scheduler.activate()
             raise_file_limit()
-            dedicate_connections((self.alias, *current().OUTBOX_DATABASES))
+            dedicate_connections((self._delivery_alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and self._recorder.is_empty):
                 with instrumentation(is_enabled=False):
                     self._run_once()
@@ -224,11 +224,11 @@ class Worker:
 
     def _handle_error(self, error: Exception, outage: Outage) -> None:
         if isinstance(error, DatabaseError | InterfaceError):
-            close_if_broken(self.alias, error)
+            close_if_broken(self._delivery_alias, error)
         close_broken_connections()
         message = "Unexpected error in the delivery worker (%s). The worker continues."
         logger.error(message, describe_error(error), exc_info=outage.get_exc_info(error))
-        remember_rejection(self.alias, error)
+        remember_rejection(error)
         outage.record_failure()
         self._may_work = None  # The database may have been replaced with a copy.
         self._schedule.request_pass()
@@ -268,12 +268,12 @@ class Worker:
         if self._may_work is False or (is_fan_out_only and not self._check_keys()):
             self._skip_work(work)
         elif is_fan_out_only:
-            self._fan_out(self.alias, work, may_claim=True)
+            self._fan_out(self._delivery_alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
         if work.has_found_work or work.has_pending_outbox or work.has_due_endpoints:
             self._scheduler.bookmarks.record_work()
-        has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
+        has_other_outboxes = any(alias != self._delivery_alias for alias in current().OUTBOX_DATABASES)
         self.is_standing_by = decide_standby(
             work, is_standing_by=self.is_standing_by, has_other_outboxes=has_other_outboxes
         )
@@ -305,8 +305,8 @@ class Worker:
         """
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
-            run_sweep(self.alias, self._check_keys)
-        if self._listeners.check_for_calls(self.alias) and self._check_keys():
+            run_sweep(self._delivery_alias, self._check_keys)
+        if self._listeners.check_for_calls() and self._check_keys():
             self._listeners.wake()
         started_at = time.monotonic()
         poll = self._poll()
@@ -325,7 +325,9 @@ class Worker:
             self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work, due_ids)
 
     def _leaves_events_to_others(self, now: datetime) -> bool:
-        return self.is_standing_by and not has_late_entries(self.alias, now - timedelta(seconds=LATE_SECONDS))
+        if not self.is_standing_by:
+            return False
+        return not has_late_entries(self._delivery_alias, now - timedelta(seconds=LATE_SECONDS))
 
     def _may_claim_during_fan_out(self, work: PassResult) -> bool:
         """Return whether a fan-out claims for its own endpoints, ahead of any others that are due."""
@@ -333,10 +335,10 @@ class Worker:
             return True
         # One lease for all due endpoints changes the new events' poll times twice, which is slow among dead
         # rows. It is still needed if the new events would otherwise keep taking all slots.
-        return self._scheduler.has_many_dead_rows(self.alias) and not self._lacked_slots_for_due
+        return self._scheduler.has_many_dead_rows(self._delivery_alias) and not self._lacked_slots_for_due
 
     def _poll(self) -> polling.PollResult:
-        poll = polling.poll_database(self.alias, self._since, self._outbox_outages)
+        poll = polling.poll_database(self._delivery_alias, self._since, self._outbox_outages)
         self._since = poll.since
         self._outage.record_success()
         self._needs_new_process = False
@@ -349,9 +351,9 @@ class Worker:
         claim = self._claim_during_fan_out if may_claim and self._capacity.slots else None
         try:
             if source is None:
-                result = fan_out_operational(self.alias)
+                result = fan_out_operational(self._delivery_alias)
             else:
-                result = fan_out_batch(self.alias, source, claim)
+                result = fan_out_batch(self._delivery_alias, source, claim)
         except Exception as error:  # The other outboxes and the due deliveries must not wait for this one.
             self._handle_error(error, self._fan_out_outages[source])
             work.needs_poll = True
@@ -395,7 +397,7 @@ class Worker:
             work.has_backlog = True
             return
         lease = claim_deliveries(
-            self.alias,
+            self._delivery_alias,
             self.get_capacity(),
             now,
             since=self._since,
@@ -421,7 +423,7 @@ class Worker:
         if lease.groups or lease.lost:
             if lease.is_live:
                 self.bulk_throttle.record_live_traffic()
-            in_flight = prepare_sending(self.alias, lease, self.configs, self.senders.wake)
+            in_flight = prepare_sending(self._delivery_alias, lease, self.configs, self.senders.wake)
             self._recorder.add(in_flight)
             for group in lease.groups:
                 endpoint = lease.endpoints[group[0].endpoint_id]

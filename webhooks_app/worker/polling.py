@@ -66,7 +66,7 @@ class PollResult:
 
 
 def poll_database(
-    alias: str, since: datetime = EPOCH, outages: dict[str, Recovery] | None = None
+    delivery_alias: str, since: datetime = EPOCH, outages: dict[str, Recovery] | None = None
 ) -> PollResult:
     """Query the outbox databases for pending events, and find the earliest poll time at or after `since`.
 
@@ -74,13 +74,15 @@ def poll_database(
     """
     outages = {} if outages is None else outages
     outboxes = current().OUTBOX_DATABASES
-    pending_sql = HAS_PENDING_SQL if alias in outboxes else "FALSE"
-    if bookmark := get_scheduler_state().renew_bookmark(alias):
+    pending_sql = HAS_PENDING_SQL if delivery_alias in outboxes else "FALSE"
+    if bookmark := get_scheduler_state().renew_bookmark(delivery_alias):
         since = max(since, bookmark.poll_times_since)
-        pending_sql = "TRUE" if alias in outboxes and has_pending_entries(alias) else "FALSE"
-    dialect = get_dialect(connections[alias])
+        pending_sql = (
+            "TRUE" if delivery_alias in outboxes and has_pending_entries(delivery_alias) else "FALSE"
+        )
+    dialect = get_dialect(connections[delivery_alias])
     [(has_pending, has_operational, next_at, database_time)] = fetch_rows(
-        alias,
+        delivery_alias,
         f"""
         SELECT
             {pending_sql},
@@ -93,9 +95,11 @@ def poll_database(
     )
     result = PollResult(transactions.parse_db_time(database_time), dialect.parse_datetime(next_at))
     if has_pending and (postponed := postponed_tenants()):
-        has_pending = has_pending_entries(alias, postponed)
-    result.outboxes += [alias] if has_pending else []
-    result.outboxes += [outbox for outbox in outboxes if outbox != alias and _poll_outbox(outbox, outages)]
+        has_pending = has_pending_entries(delivery_alias, postponed)
+    result.outboxes += [delivery_alias] if has_pending else []
+    result.outboxes += [
+        outbox for outbox in outboxes if outbox != delivery_alias and _poll_outbox(outbox, outages)
+    ]
     result.outboxes += [None] if has_operational else []
     return result
 

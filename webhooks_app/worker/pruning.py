@@ -11,7 +11,6 @@ from typing import Final
 
 from django.db import connections
 
-from .. import conf
 from ..actions.retention.prune import prune
 from ..beat import PRUNE_CHECK_SECONDS, PRUNE_INTERVAL_SECONDS
 from ..db import pruning_state, transactions
@@ -60,47 +59,46 @@ class PruningThread(BackgroundThread):
         return bool(self._requests)
 
     def _poll(self) -> None:
-        alias = conf.current().DATABASE
-        self._store_request(alias)
-        while not self._stopping.is_set() and (claim := self._claim_run(alias)):
-            self._prune(alias, claim)
+        self._store_request()
+        while not self._stopping.is_set() and (claim := self._claim_run()):
+            self._prune(claim)
         connections.close_all()
 
-    def _store_request(self, alias: str) -> None:
+    def _store_request(self) -> None:
         if self._schedule is not None and time.monotonic() >= self._next_request_at:
             self._next_request_at = time.monotonic() + self._schedule.total_seconds()
             self._requests[False] = self._schedule
         while self._requests:
             only_if_due, next_run_in = self._requests.popitem()
             try:
-                _request_run(alias, next_run_in, only_if_due=only_if_due)
+                _request_run(next_run_in, only_if_due=only_if_due)
             except Exception:
                 if not self._stopping.is_set():
                     self._requests.setdefault(only_if_due, next_run_in)
                 raise
 
-    def _claim_run(self, alias: str) -> ExpiringLock | None:
-        if pruning_state.load_state(alias).pending_since is None or not may_take_work():
+    def _claim_run(self) -> ExpiringLock | None:
+        if pruning_state.load_state().pending_since is None or not may_take_work():
             return None
         claim = ExpiringLock(pruning_state.CLAIM_LOCK)
         self._renewed_at = time.monotonic()
         return claim if claim.acquire(CLAIM_DURATION) else None
 
-    def _prune(self, alias: str, claim: ExpiringLock) -> None:
+    def _prune(self, claim: ExpiringLock) -> None:
         self._batch_started_at = time.monotonic()
         try:
-            prune(should_continue=lambda: self._pause(alias, claim), is_continuation=True)
+            prune(should_continue=lambda: self._pause(claim), is_continuation=True)
         except Exception:
             claim.extend(RETRY_DELAY)
             raise
         claim.release()
 
-    def _pause(self, alias: str, claim: ExpiringLock) -> bool:
+    def _pause(self, claim: ExpiringLock) -> bool:
         """Pause between two batches, and return whether to continue."""
         seconds = min(MAX_PAUSE_SECONDS, (time.monotonic() - self._batch_started_at) * PAUSE_RATIO)
         if self._stopping.wait(seconds):
             return False
-        self._store_request(alias)
+        self._store_request()
         self._batch_started_at = time.monotonic()
         if time.monotonic() - self._renewed_at < RENEWAL_INTERVAL_SECONDS:
             return True
@@ -111,28 +109,27 @@ class PruningThread(BackgroundThread):
 thread = hold_per_process(PruningThread)
 
 
-def _request_run(alias: str, next_run_in: timedelta | None, *, only_if_due: bool) -> None:
+def _request_run(next_run_in: timedelta | None, *, only_if_due: bool) -> None:
     """Store a request, unless it is conditional and the last one was less than an interval ago."""
-    requested_at = pruning_state.load_state(alias).requested_at if only_if_due else None
-    wait = timedelta() if requested_at is None else requested_at + PRUNE_INTERVAL - transactions.db_now(alias)
+    requested_at = pruning_state.load_state().requested_at if only_if_due else None
+    wait = timedelta() if requested_at is None else requested_at + PRUNE_INTERVAL - transactions.db_now()
     # The margin keeps a message that arrives slightly early from being skipped.
     if wait.total_seconds() < PRUNE_CHECK_SECONDS / 2:
-        pruning_state.request_run(alias)
-        _expect_next_run(alias, next_run_in)
+        pruning_state.request_run()
+        _expect_next_run(next_run_in)
     elif next_run_in is not None and next_run_in > wait:
-        pruning_state.record_schedule(alias, next_run_in)
+        pruning_state.record_schedule(next_run_in)
 
 
-def _expect_next_run(alias: str, next_run_in: timedelta | None) -> None:
+def _expect_next_run(next_run_in: timedelta | None) -> None:
     """Record when the doctor expects the next run. Beat can ask for one more often than it is due."""
-    pruning_state.record_schedule(alias, None if next_run_in is None else max(next_run_in, PRUNE_INTERVAL))
+    pruning_state.record_schedule(None if next_run_in is None else max(next_run_in, PRUNE_INTERVAL))
 
 
 def prune_in_caller(next_run_in: timedelta | None, *, max_seconds: float) -> None:
     """Prune in the calling thread, and ask the workers to finish what takes longer than `max_seconds`."""
     if not may_take_work():
         return
-    alias = conf.current().DATABASE
-    _expect_next_run(alias, next_run_in)
+    _expect_next_run(next_run_in)
     if not prune(max_seconds=max_seconds).finished:
-        pruning_state.request_run(alias)
+        pruning_state.request_run()

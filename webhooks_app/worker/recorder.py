@@ -22,8 +22,8 @@ RETRY_SECONDS = 0.5
 class Recorder:
     """The unrecorded leases of a worker. When one is due, all available results share its transaction."""
 
-    def __init__(self, alias: str) -> None:
-        self._alias = alias
+    def __init__(self, delivery_alias: str) -> None:
+        self._delivery_alias = delivery_alias
         self._leases: list[InFlight] = []
         self._recorded_at = -math.inf
 
@@ -80,19 +80,19 @@ class Recorder:
             logger.warning(
                 "Could not record delivery results (%s). The worker retries.", describe_error(error)
             )
-            remember_rejection(self._alias, error)
+            remember_rejection(error)
             for in_flight in leases:
                 _retry_later(in_flight)
             return [Recorded(in_flight.lease) for in_flight in leases]
 
     def _record(self, leases: Sequence[InFlight]) -> list[Recorded]:
         try:
-            return record_leases(self._alias, leases)
+            return record_leases(self._delivery_alias, leases)
         except ResultsNotRecordedError:
             raise
         # The database is unavailable or temporarily read-only.
         except (OperationalError, InterfaceError, InternalError) as error:
-            close_if_broken(self._alias, error)
+            close_if_broken(self._delivery_alias, error)
             raise
         except Exception as error:  # One invalid result must not block the others.
             # Log only the type, because the database's message can contain the receiver's response.
@@ -101,7 +101,7 @@ class Recorder:
             )
             for in_flight in leases:
                 try:
-                    in_flight.record_individually(self._alias)
+                    in_flight.record_individually(self._delivery_alias)
                 except ResultsNotRecordedError:
                     _retry_later(in_flight)
             return [Recorded(in_flight.lease) for in_flight in leases]

@@ -117,7 +117,7 @@ def run_until_idle(
         is_idle = (
             _wait_until(_are_handlers_idle, should_stop)
             and _wait_for_idle_loop(should_stop)
-            and _wait_until(lambda: not has_waiting_calls(settings.DATABASE), should_stop)
+            and _wait_until(lambda: not has_waiting_calls(), should_stop)
         )
     finally:
         has_finished = supervisor.drain()
@@ -133,9 +133,8 @@ def _start(*services: Service) -> Supervisor:
 def _are_handlers_idle() -> bool:
     if inbound.threads.present is None:
         return True
-    alias = current().DATABASE
     pending = InboundEvent.objects.filter(state=InboundEvent.State.PENDING)
-    now = db_now(alias)
+    now = db_now()
     # The handler of a claimed event is running, and can still emit events.
     return not pending.filter(Q(next_at__lte=now) | Q(claim__isnull=False)).exists()
 

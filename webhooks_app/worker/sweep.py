@@ -31,7 +31,7 @@ EXPIRED = EndpointState.DisabledReason.EXPIRED.value
 MAX_LOGGED_REPAIRS = 10
 
 
-def run_sweep(alias: str, may_write: Callable[[], bool] = lambda: True) -> None:
+def run_sweep(delivery_alias: str, may_write: Callable[[], bool] = lambda: True) -> None:
     """Run the periodic sweep.
 
     It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
@@ -39,7 +39,7 @@ def run_sweep(alias: str, may_write: Callable[[], bool] = lambda: True) -> None:
     function runs in the sweep's transaction, so its query costs an idle worker no further one.
     """
     sweep = partial(_sweep_endpoints, may_write=may_write)
-    repaired_ids, changes, follow_ups = run_transaction(alias, sweep, durable=False, batched=True)
+    repaired_ids, changes, follow_ups = run_transaction(delivery_alias, sweep, durable=False, batched=True)
     if repaired_ids:
         logger.warning(
             "The periodic sweep found overlooked deliveries at %d endpoints (primary keys include %s) and "
@@ -49,12 +49,12 @@ def run_sweep(alias: str, may_write: Callable[[], bool] = lambda: True) -> None:
         )
     announce.report_health_changes(changes)
     for follow_up in follow_ups:
-        follow_up(alias)
+        follow_up()
 
 
 def _sweep_endpoints(
     tx: Tx, may_write: Callable[[], bool]
-) -> tuple[list[int], list[HealthChange], list[Callable[[str], object]]]:
+) -> tuple[list[int], list[HealthChange], list[Callable[[], object]]]:
     """Return the IDs of the repaired endpoints, the health changes, and the steps to run after the commit.
 
     Those steps are checked here, so that the sweep of an idle installation is a single transaction.
@@ -63,10 +63,10 @@ def _sweep_endpoints(
     if now is None:
         return [], [], []
     record_sweep(tx, now)
-    follow_ups: list[Callable[[str], object]] = []
-    if filter_unresolved_events(tx.alias).exists():
+    follow_ups: list[Callable[[], object]] = []
+    if filter_unresolved_events().exists():
         follow_ups.append(resolve_partners)
-    if are_totals_behind(tx.alias, now):
+    if are_totals_behind(now):
         follow_ups.append(update_totals)
     return repair_poll_times(tx, now), [*_disable_expired(tx, now), *_issue_warnings(tx, now)], follow_ups
 
@@ -120,7 +120,7 @@ def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
     """Issue warnings for endpoints that have been failing for a long time, even without new failures."""
     tx.execute(_FIND_DUE_WARNINGS, {"now": now, "limit": MAX_WARNINGS_PER_SWEEP})
     endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
-    if not endpoint_ids or are_failures_excused(tx.alias):
+    if not endpoint_ids or are_failures_excused():
         return []
     # Locked endpoints are left for a later sweep.
     states, changes = lock_states(replace(tx, skip_locked=True), endpoint_ids), list[HealthChange]()

@@ -43,8 +43,7 @@ class TopicThreads(BackgroundThread):
         return bool(self._readers)
 
     def _poll(self) -> None:
-        alias = current().DATABASE
-        while self._has_capacity() and (subscription := claim_subscription(alias)):
+        while self._has_capacity() and (subscription := claim_subscription(current().DATABASE)):
             name = f"webhooks-topic-{subscription.pk}"
             reader = threading.Thread(target=self._read, args=[subscription], name=name, daemon=True)
             self._readers.add(reader)
@@ -53,9 +52,7 @@ class TopicThreads(BackgroundThread):
             except Exception:  # The thread limit is reached. The claim will expire.
                 self._readers.discard(reader)
                 raise
-        self._has_waiting_topics = len(self._readers) >= MAX_READER_THREADS and has_claimable_subscription(
-            alias
-        )
+        self._has_waiting_topics = len(self._readers) >= MAX_READER_THREADS and has_claimable_subscription()
 
     def _has_capacity(self) -> bool:
         return len(self._readers) < MAX_READER_THREADS and not self._stopping.is_set()

@@ -9,7 +9,7 @@ import pytest
 from django.utils import timezone
 
 from tests.support.pipeline.delays import OPERATOR, account_of, later, outcomes
-from tests.support.pipeline.driving import ALIAS, check_invariants, claim, committed, send
+from tests.support.pipeline.driving import check_invariants, claim, committed, send
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import OK, headers_of, reply
 from webhooks_app.actions.deliveries.missed import list_missed_events
@@ -64,7 +64,7 @@ def test_newest_of_a_batch_is_sent_and_the_others_are_no_failures(receiver, wait
     assert receiver.ids() == [plain.id, refs[-1].id]
     assert outcomes(refs[0].id) == SUPERSEDED
     assert (account_of(endpoint).missed, list_missed_events(OPERATOR, endpoint).rows) == (0, [])
-    assert (read_totals(ALIAS)[DEAD, ""], EndpointState.objects.get(pk=endpoint.pk).dead_lettered) == (0, 0)
+    assert (read_totals()[DEAD, ""], EndpointState.objects.get(pk=endpoint.pk).dead_lettered) == (0, 0)
     assert Event.objects.count() == Delivery.objects.count() == 71
     assert "ended as" not in caplog.text
     check_invariants()

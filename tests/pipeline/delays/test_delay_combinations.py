@@ -47,7 +47,7 @@ def test_pause(receiver, wait, publish, ordering, hours):
     resume(OPERATOR, endpoint)
     wait(seconds=0)
     assert receiver.ids() == [event_id] * (hours > 2)
-    assert find_stalls(ALIAS, db_now(ALIAS)) == []
+    assert find_stalls(db_now(ALIAS)) == []
     wait(hours=1)
     assert receiver.ids() == [event_id]
 

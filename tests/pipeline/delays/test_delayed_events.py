@@ -116,7 +116,7 @@ def test_deadlines_and_latency_start_at_the_time(receiver, wait, ordering):
     assert receiver.ids() == [event_id] * 2
     (latency_ms,) = [
         count
-        for (name, label), count in read_totals(ALIAS).items()
+        for (name, label), count in read_totals().items()
         if name == LATENCIES["failed"] and label.endswith(":sum")
     ]
     assert 100_000 <= latency_ms < 600_000
@@ -130,12 +130,12 @@ def test_waiting_is_no_backlog_but_being_overdue_is(clock, wait):
     tick()
     now, account = db_now(ALIAS), account_of(endpoint)
     assert (account.pending, account.missed, account.backlog_seconds, account.reason) == (0, 0, 0, None)
-    assert (count_undelivered(ALIAS, now)[:3], find_stalls(ALIAS, now)) == ((0, 0, 0), [])
-    assert find_oldest_due(ALIAS, now) is None
-    assert not read_totals(ALIAS)[SWEEP_REPAIRS, ""]
+    assert (count_undelivered(now)[:3], find_stalls(now)) == ((0, 0, 0), [])
+    assert find_oldest_due(now) is None
+    assert not read_totals()[SWEEP_REPAIRS, ""]
     clock.advance(hours=2)
     account = account_of(endpoint)
-    assert (account.waiting, count_undelivered(ALIAS, db_now(ALIAS)).waiting) == (1, 1)
+    assert (account.waiting, count_undelivered(db_now(ALIAS)).waiting) == (1, 1)
     assert account.stall.since == account.oldest_at == Event.objects.get().deliver_at
 
 
@@ -146,11 +146,11 @@ def test_waiting_event_does_not_hide_a_stall(clock, wait):
     inline.fan_out()
     Delivery.objects.filter(event__public_id=live.id).update(due_at=None)
     wait(hours=1)
-    assert [stall.endpoint for stall in find_stalls(ALIAS, db_now(ALIAS))] == [endpoint]
+    assert [stall.endpoint for stall in find_stalls(db_now(ALIAS))] == [endpoint]
     assert account_of(endpoint).stall
     Delivery.objects.filter(event__public_id=live.id).delete()
     EndpointState.objects.update(blocked_at=later(hours=-1))
-    assert find_stalls(ALIAS, db_now(ALIAS)) == []
+    assert find_stalls(db_now(ALIAS)) == []
 
 
 def recover_all(endpoint):
@@ -248,7 +248,7 @@ def test_cancel(receiver, wait, monkeypatch, outbox, moment):
     assert replay(OPERATOR, endpoint, event_ids=[event_id]).queued == 0
     wait(seconds=1)
     assert (receiver.ids(), list_missed_events(OPERATOR, endpoint).rows) == ([], [])
-    assert (account_of(endpoint).missed, read_totals(ALIAS)[DEAD, ""]) == (0, 0)
+    assert (account_of(endpoint).missed, read_totals()[DEAD, ""]) == (0, 0)
     prune(now=later(days=400))
     assert (Event.objects.count(), OutboxEntry.objects.using(outbox).count()) == (0, 0)
 
@@ -301,7 +301,7 @@ def test_cancel_during_a_replay(receiver, wait, monkeypatch, ordering, webhook_i
     wait(minutes=30)
     assert receiver.ids() == [live.id]
     assert set(Delivery.objects.values_list("state", "last_error")) == {*CANCELLED, ("delivered", "")}
-    assert find_stalls(ALIAS, db_now(ALIAS)) == []
+    assert find_stalls(db_now(ALIAS)) == []
     check_invariants()
 
 

@@ -138,7 +138,7 @@ class Model:
         self.moods = iter([behavior])
         wrong = list(self.wrong)
         with suppress(manual.InFlightError):
-            manual.send_now(ALIAS, row.pk)
+            manual.send_now(row.pk)
         self.wrong = wrong
 
     def _move(self, row: Delivery, work: Callable[[Any], object]) -> None:

@@ -311,7 +311,7 @@ def test_endpoint_that_is_not_polled_notifies_only_its_owner(clock):
     assert (health["cause"]["code"], health["health_warning"]) == ("not_polled", "not_polled")
     account = health["undelivered"]
     assert (account["reason"], account["fixed_by"], account["waiting"]) == ("not_polled", "receiver", 1)
-    assert (find_stalls("default", db_now("default")), find_oldest_due("default", db_now("default"))) == (
+    assert (find_stalls(db_now("default")), find_oldest_due(db_now("default"))) == (
         [],
         None,
     )

@@ -208,7 +208,7 @@ def test_backlog_is_reported(clock, monkeypatch):
         (finding,) = check_calls()
         assert finding.level == level
         assert finding.message.startswith("waiting calls: 3; the oldest, of builtins.repr,")
-        has_alert = "check_listeners listeners" in find_problems("default", db_now("default"))
+        has_alert = "check_listeners listeners" in find_problems(db_now("default"))
         assert has_alert == (level == Level.FAILED)
     with monkeypatch.context() as renamed:
         renamed.setattr(listeners, "_listeners", [])
@@ -222,8 +222,8 @@ def test_project_without_listeners_runs_no_statement_for_them(receiver, monkeypa
     emit_for(EndpointFactory().tenant_id)
     with CaptureQueriesContext(connection) as queries:
         inline.run()
-        assert not listeners.has_waiting_calls("default")
-        find_problems("default", db_now("default"))
+        assert not listeners.has_waiting_calls()
+        find_problems(db_now("default"))
     assert Delivery.objects.get().state == "delivered"
     assert "listenercall" not in str(list(queries))
 

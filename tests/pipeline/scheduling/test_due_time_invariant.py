@@ -43,7 +43,7 @@ CONFIGURATIONS = [
 
 def count_repairs() -> int:
     sweep.run_sweep(ALIAS)
-    return read_totals(ALIAS)[SWEEP_REPAIRS, ""]
+    return read_totals()[SWEEP_REPAIRS, ""]
 
 
 class Installation:

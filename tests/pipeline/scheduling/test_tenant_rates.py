@@ -103,7 +103,7 @@ def test_changes_apply_within_seconds_and_without_a_default(set_rate, configure,
     configure(TENANT_RATE_LIMIT=None)
     set_rate(0.001)
     assert count_requests(2) == {"acme": 1, "globex": 40}
-    assert find_limiting_rate("default", endpoints.get(count_requests.acme), timezone.now()) == "tenant"
+    assert find_limiting_rate(endpoints.get(count_requests.acme), timezone.now()) == "tenant"
     set_rate(5)
     assert count_requests(6)["acme"] >= 5
     set_rate(0.1)
@@ -133,7 +133,7 @@ def test_failing_lookup_holds_only_that_tenant_and_is_reported(
     assert count_requests(1) == {"acme": 0, "globex": 40}
     assert "missing_plans" in caplog.text or "rate_limit_of('acme') returned" in caplog.text
     wait(minutes=20)
-    stalls = find_stalls("default", timezone.now())
+    stalls = find_stalls(timezone.now())
     assert {stall.endpoint.tenant_id for stall in stalls} == {"acme"}
     assert "TENANCY" in stalls[0].error
     del RATES["acme"]

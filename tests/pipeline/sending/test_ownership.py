@@ -68,7 +68,7 @@ def reveal(delivery, way):
         with suppress(Conflict):
             resend(OPERATOR, delivery)
     else:
-        send_now("default", delivery.pk)
+        send_now(delivery.pk)
     return ""
 
 

@@ -42,7 +42,7 @@ def pass_time(monkeypatch: pytest.MonkeyPatch, now: datetime) -> None:
 
 def everything_added() -> int:
     rounds = 0
-    while update_totals("default"):
+    while update_totals():
         rounds += 1
     return rounds
 
@@ -52,14 +52,14 @@ def test_totals_include_aggregated_and_recent_counts(monkeypatch: pytest.MonkeyP
     count(NOON + MINUTE, 2, outcome="failed", error="timeout", latency=30)
     expected = {(ATTEMPTS, ""): 5, (ATTEMPTS, "timeout"): 2, (DEAD, ""): 2}
     expected |= {(DURATIONS, "10"): 5, (DURATIONS, "30"): 2, ("dead_by_class", "other"): 2}
-    assert read_totals("default") == expected
+    assert read_totals() == expected
     # Only the first minute is old enough to be aggregated.
     pass_time(monkeypatch, NOON + 2 * MINUTE + timedelta(seconds=59))
     assert everything_added() == 1
     assert Total.objects.get(name=ATTEMPTS).count == 5
-    assert read_totals("default") == expected
+    assert read_totals() == expected
     count(NOON + MINUTE, 1)
-    assert read_totals("default")[ATTEMPTS, ""] == 6
+    assert read_totals()[ATTEMPTS, ""] == 6
 
 
 def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +69,7 @@ def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.Mon
         count(NOON + 4 * MINUTE, 1, endpoint_id=endpoint_id)
 
     def counted() -> list[tuple[int, int, str]]:
-        return sorted(get_combined_statistics("default", NOON).values_list("endpoint_id", "count", "outcome"))
+        return sorted(get_combined_statistics(NOON).values_list("endpoint_id", "count", "outcome"))
 
     apart = [(each, *rest) for each in (1, 2) for rest in ((1, "delivered"), (1, "failed"), (5, "delivered"))]
     assert counted() == apart
@@ -77,7 +77,7 @@ def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.Mon
     for _ in range(2):
         everything_added()
         assert counted() == [(0, 2, "failed"), (0, 10, "delivered"), (1, 1, "delivered"), (2, 1, "delivered")]
-    assert read_totals("default")[ATTEMPTS, ""] == 12
+    assert read_totals()[ATTEMPTS, ""] == 12
 
 
 def test_totals_survive_deletion_of_rows(settings) -> None:
@@ -87,13 +87,13 @@ def test_totals_survive_deletion_of_rows(settings) -> None:
     endpoint = EndpointFactory()
     disable(OPERATOR, endpoint)
     AuditEntry.objects.update(created_at=NOON)
-    before = read_totals("default")
+    before = read_totals()
     assert before[DISABLES, "manual"] == 1
     # No sweep has run, so pruning aggregates the counts itself.
     prune(now=db_now("default") + timedelta(days=401))
     assert not Statistic.objects.exists()
     assert not AuditEntry.objects.filter(action="webhook.disabled").exists()
-    assert read_totals("default") == before
+    assert read_totals() == before
 
 
 def test_sweep_aggregates_at_most_one_hour() -> None:
@@ -102,7 +102,7 @@ def test_sweep_aggregates_at_most_one_hour() -> None:
     run_sweep("default")
     assert Total.objects.get(name=ATTEMPTS).count == 1
     assert everything_added() == 3
-    assert Total.objects.get(name=ATTEMPTS).count == read_totals("default")[ATTEMPTS, ""] == 3
+    assert Total.objects.get(name=ATTEMPTS).count == read_totals()[ATTEMPTS, ""] == 3
 
 
 def test_each_disabling_counts() -> None:
@@ -110,7 +110,7 @@ def test_each_disabling_counts() -> None:
     for _ in range(2):
         disable(OPERATOR, endpoint)
         enable(OPERATOR, endpoint)
-    assert read_totals("default")[DISABLES, "manual"] == 2
+    assert read_totals()[DISABLES, "manual"] == 2
 
 
 @committed
@@ -119,7 +119,7 @@ def test_concurrent_aggregation_does_not_count_twice() -> None:
     for minute in range(60):
         count(NOON + minute * MINUTE, 7)
     in_threads(*[everything_added] * 4)
-    assert Total.objects.get(name=ATTEMPTS).count == read_totals("default")[ATTEMPTS, ""] == 420
+    assert Total.objects.get(name=ATTEMPTS).count == read_totals()[ATTEMPTS, ""] == 420
 
 
 def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,9 +128,9 @@ def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPat
         count(NOON + hours * HOUR + 30 * MINUTE, 1)
     clock = [0.0]
 
-    def add_slowly(alias: str) -> bool:
+    def add_slowly() -> bool:
         clock[0] = 60.0
-        return update_totals(alias)
+        return update_totals()
 
     monkeypatch.setattr(statistics, "update_totals", add_slowly)
     replace_time_function(monkeypatch, "monotonic", lambda: clock[0])

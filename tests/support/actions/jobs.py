@@ -14,7 +14,7 @@ def finished(job: Job) -> Job:
 
 def one_batch(job: Job) -> Job:
     """Run one batch of the job."""
-    assert run_batch("default", job.pk)
+    assert run_batch(job.pk)
     job.refresh_from_db()
     return job
 

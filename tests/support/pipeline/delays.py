@@ -19,7 +19,7 @@ def later(**amount):
 
 
 def account_of(endpoint):
-    return load_account(ALIAS, Endpoint.objects.select_related("state").get(pk=endpoint.pk), db_now(ALIAS))
+    return load_account(Endpoint.objects.select_related("state").get(pk=endpoint.pk), db_now(ALIAS))
 
 
 def outcomes(event_id):

@@ -125,9 +125,10 @@ def replace_db_now(monkeypatch):
 
     A module that is first imported meanwhile keeps the replacement, so that one stops faking after the test.
     """
+    from webhooks_app.conf import current
     from webhooks_app.db import transactions
 
     functions = [transactions.db_now]
-    monkeypatch.setattr(transactions, "db_now", lambda alias: functions[-1](alias))
+    monkeypatch.setattr(transactions, "db_now", lambda alias=None: functions[-1](alias or current().DATABASE))
     yield functions.append
     del functions[1:]

@@ -78,10 +78,10 @@ def create_api_key(
         actor,
         {name for permission in granted_permissions or () for name in get_django_permissions(permission)},
     )
-    alias, public_id = conf.current().DATABASE, new_id("key")
+    public_id = new_id("key")
     key = f"{public_id}_{secrets.token_urlsafe(TOKEN_BYTES)}"
-    with transaction.atomic(using=alias):
-        now = transactions.db_now(alias)
+    with transaction.atomic(using=conf.current().DATABASE):
+        now = transactions.db_now()
         row = ApiKey.objects.create(
             public_id=public_id,
             name=name,
@@ -110,7 +110,7 @@ def revoke_api_key(actor: Actor, public_id: str) -> ApiKey:
     alias = conf.current().DATABASE
     row = get_api_key(actor, public_id)
     with transaction.atomic(using=alias):
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         if ApiKey.objects.filter(pk=row.pk, revoked_at__isnull=True).update(revoked_at=now):
             audit.record(actor, "api_key.revoked", row, now=now)
             links = select_active_links(now).filter(creator_id=row.public_id)
@@ -129,14 +129,13 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
     """
     if not _KEY_PATTERN.fullmatch(key):
         return None
-    alias = conf.current().DATABASE
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     row = select_active_keys(now).filter(sha256=hash_token(key)).first()
     if row is None:
         return None
     if row.last_used_at is None or row.last_used_at < now - LAST_USED_UPDATE_INTERVAL:
         # Reads and metrics must keep working while the database rejects writes.
-        with suppress(DatabaseError), savepoint_if_atomic(alias):
+        with suppress(DatabaseError), savepoint_if_atomic(conf.current().DATABASE):
             ApiKey.objects.filter(pk=row.pk).update(last_used_at=now)
     return build_key_actor(row, request_id=request_id)
 

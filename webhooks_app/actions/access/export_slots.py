@@ -48,7 +48,7 @@ class ExportSlot:
                 raise
 
     def _claim(self) -> None:
-        now, limit = db_now(self._rows.db), conf.current().MAX_CONCURRENT_EXPORTS
+        now, limit = db_now(), conf.current().MAX_CONCURRENT_EXPORTS
         active = self._rows.filter(key__startswith=_PREFIX, updated_at__gt=now - IDLE_TIMEOUT)
         if active.filter(key=self._key).update(updated_at=now):
             return

@@ -116,9 +116,9 @@ def create_link(
     require_django_permissions(
         actor, {name for permission in permissions for name in get_django_permissions(permission)}
     )
-    alias, token = conf.current().DATABASE, secrets.token_urlsafe(TOKEN_BYTES)
-    with transaction.atomic(using=alias):
-        now = transactions.db_now(alias)
+    token = secrets.token_urlsafe(TOKEN_BYTES)
+    with transaction.atomic(using=conf.current().DATABASE):
+        now = transactions.db_now()
         expires_at = now + timedelta(seconds=expires_in)
         creator_key = (
             select_active_keys(now).filter(public_id=actor.id).first() if actor.kind == "key" else None
@@ -183,13 +183,12 @@ def revoke_link(actor: Actor, public_id: str) -> None:
         PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    alias = conf.current().DATABASE
     rows = ApiKey.objects.filter(public_id__startswith=f"{PREFIX}_")
     row = rows.filter(public_id=public_id).first() if parse_id(PREFIX, public_id) is not None else None
     if row is None or not _is_in_scope(actor, row):
         raise NotFound("there is no such link", code="portal_link_not_found")
-    with transaction.atomic(using=alias):
-        now = transactions.db_now(alias)
+    with transaction.atomic(using=conf.current().DATABASE):
+        now = transactions.db_now()
         if rows.filter(pk=row.pk, revoked_at__isnull=True).update(revoked_at=now):
             audit.record(actor, "portal_link.revoked", row, now=now)
 
@@ -203,7 +202,7 @@ def revoke_personal_links(actor: Actor, user_id: str) -> int:
     errors = ErrorCollector()
     errors.check(_check_user_id, user_id)
     errors.raise_if_any()
-    links = select_active_links(transactions.db_now(conf.current().DATABASE))
+    links = select_active_links(transactions.db_now())
     public_ids = list(links.filter(creator_id=user_id, is_personal=True).values_list("public_id", flat=True))
     # A link without a creator may be this user's too. It is rejected here, but the process that created it
     # during an upgrade would accept it.
@@ -226,7 +225,7 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
 
 def _find_valid_link(credential: str) -> ApiKey | None:
     """Return the link for a token or session secret, unless the link or its creator has lost access."""
-    now = transactions.db_now(conf.current().DATABASE)
+    now = transactions.db_now()
     link = select_active_links(now).filter(sha256=hash_token(credential)).first()
     if link is None or link.creator_id is None:
         return None

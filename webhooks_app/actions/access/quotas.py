@@ -104,7 +104,7 @@ def _deduct_tokens(key: str, rate: Rate, amount: float, minimum: float = 0.0) ->
 
     Return the resulting balance, whether or not it was saved, and the current time.
     """
-    now = transactions.db_now(conf.current().DATABASE)
+    now = transactions.db_now()
     full_bucket = {"tokens": rate.burst, "updated_at": now}
     row, _ = _get_buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full_bucket)
     # The previous lock holder may have read the clock after this transaction did.
@@ -135,12 +135,12 @@ def _log_quota_warning(actor: Actor, quota: Quota, now: datetime) -> None:
 
 def load_quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
     """Return the quotas of these tenants or partners. Those without recent writes are omitted."""
-    alias, rate = conf.current().DATABASE, get_storage_rate()
+    rate = get_storage_rate()
     if rate is None:
         return {}
     ids_by_key = {get_quota_key(scope, each): each for each in ids}
-    with open_cursor(alias) as tx:
-        remaining_tokens = read_remaining(tx, ids_by_key, transactions.db_now(alias))
+    with open_cursor() as tx:
+        remaining_tokens = read_remaining(tx, ids_by_key, transactions.db_now())
     return {ids_by_key[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in remaining_tokens.items()}
 
 

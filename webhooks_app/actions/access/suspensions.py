@@ -16,10 +16,9 @@ def suspend_owner(actor: Actor, model: type[Tenant | Partner], owner_id: str) ->
         PermissionDenied: The actor is not an operator.
     """
     require_operator(actor)
-    alias = conf.current().DATABASE
-    rows = model._default_manager.using(alias)
-    with transaction.atomic(using=alias):
-        now = transactions.db_now(alias)
+    rows = model._default_manager.all()
+    with transaction.atomic(using=conf.current().DATABASE):
+        now = transactions.db_now()
         owner, _ = rows.get_or_create(pk=owner_id)
         if rows.filter(pk=owner_id, suspended_at=None).update(suspended_at=now):
             audit.record(actor, f"{model._meta.model_name}.suspended", owner, now=now)
@@ -32,8 +31,7 @@ def resume_owner(actor: Actor, model: type[Tenant | Partner], owner_id: str) -> 
         PermissionDenied: The actor is not an operator.
     """
     require_operator(actor)
-    alias = conf.current().DATABASE
-    rows = model._default_manager.using(alias)
-    with transaction.atomic(using=alias):
+    rows = model._default_manager.all()
+    with transaction.atomic(using=conf.current().DATABASE):
         if rows.filter(pk=owner_id, suspended_at__isnull=False).update(suspended_at=None):
             audit.record(actor, f"{model._meta.model_name}.resumed", model(pk=owner_id))

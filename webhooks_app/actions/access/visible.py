@@ -11,7 +11,6 @@ from uuid import UUID
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
-from ... import conf
 from ...core.ids import EVENT_ID, parse_delivery_id, parse_id
 from ...core.states import PENDING
 from ...db.tenancy import load_tenant_ids
@@ -91,7 +90,7 @@ def get_visible_owners(actor: Actor) -> dict[str, Collection[Any]]:
         return {}
     owners: dict[str, Collection[Any]] = {f"{actor.scope}_id": [actor.scope_id]}
     if actor.scope == "partner":
-        owners["tenant_id"] = list(islice(load_tenant_ids(_get_alias(), actor.scope_id), MAX_MERGED_OWNERS))
+        owners["tenant_id"] = list(islice(load_tenant_ids(actor.scope_id), MAX_MERGED_OWNERS))
     return owners if sum(map(len, owners.values())) <= MAX_MERGED_OWNERS else {}
 
 
@@ -171,10 +170,6 @@ def _get_or_raise[Row: (Endpoint, Event, Delivery, Attempt, Job, ApiKey)](
     return found
 
 
-def _get_alias() -> str:
-    return conf.current().DATABASE
-
-
 def _build_owner_filter(actor: Actor) -> Q:
     """Return the scope filter for models that store both the tenant and its partner."""
     if actor.scope == "platform":
@@ -189,7 +184,7 @@ def _build_scope_filter(actor: Actor) -> Q:
     """
     owner_filter = _build_owner_filter(actor)
     if actor.scope == "partner" and actor.scope_id:
-        return owner_filter | Q(tenant_id__in=load_tenant_ids(_get_alias(), actor.scope_id))
+        return owner_filter | Q(tenant_id__in=load_tenant_ids(actor.scope_id))
     return owner_filter
 
 

@@ -68,7 +68,6 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
         ActionError: The body cannot be read or no connection can be opened right now (`unavailable`).
     """
     require(actor, WEBHOOKS_REPLAY)
-    alias = conf.current().DATABASE
     row = get_delivery(actor, delivery.public_id)
     require_event_type_permissions(actor, [row.event.type])
     if row.endpoint.pull:
@@ -77,7 +76,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
             code="pull_endpoint",
             fix="Replay the event, so that the next pull returns it.",
         )
-    check_not_suspended(alias, row.endpoint)
+    check_not_suspended(row.endpoint)
     check_enabled(row.endpoint.state)
     check_event_sendable(actor, row)
     _check_server_can_send()
@@ -85,7 +84,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     check_quota(actor)
     try:
         with limit_slow_operation(actor, RESERVED_SECONDS):
-            outcome = manual.send_now(alias, row.pk)
+            outcome = manual.send_now(row.pk)
     except manual.InFlightError:
         raise build_in_flight_error() from None
     except manual.GoneError:
@@ -93,7 +92,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     if outcome.attempt_id is None:
         raise ActionError("the delivery cannot be sent at the moment", code="unavailable")
     attempt = Attempt.objects.select_related("delivery").get(pk=outcome.attempt_id)
-    with transaction.atomic(using=alias):
+    with transaction.atomic(using=conf.current().DATABASE):
         if attempt.error:
             resent = EndpointState.objects.filter(pk=row.endpoint_id, endpoint__url=row.endpoint.url)
             resent.update(test_failed_at=attempt.created_at)
@@ -127,9 +126,9 @@ def check_event_sendable(actor: Actor, row: Delivery) -> None:
             code="not_subscribed",
             fix="Resend the missed event instead.",
         )
-    alias, endpoint = conf.current().DATABASE, row.endpoint
-    now, partner_id = transactions.db_now(alias), get_partner_id(actor)
-    event, eligible = row.event, EligibleEvents(alias, endpoint, now, partner_id=partner_id)
+    endpoint = row.endpoint
+    now, partner_id = transactions.db_now(), get_partner_id(actor)
+    event, eligible = row.event, EligibleEvents(endpoint, now, partner_id=partner_id)
     if not eligible.matches(event):
         # Do not resend. Since the endpoint unsubscribed, a user without access to this event type may have
         # changed the endpoint's URL. That user would then receive the payload.
@@ -203,18 +202,17 @@ def send_test(
         TooManyRequests: Too many tests and resends are waiting for slow receivers.
     """
     require(actor, WEBHOOKS_REPLAY)
-    alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     if is_unverified := url_verification.is_unverified(current.state):
         require(actor, WEBHOOKS_MANAGE)
     registered_type = get_event_type(event_type) if event_type is not None else None
     if event_type is not None and registered_type is None:
         raise InvalidRequest([("event_type", "is not a registered event type")])
-    check_not_suspended(alias, current)
-    config = load_configs(alias, [current.pk]).get(current.pk)
+    check_not_suspended(current)
+    config = load_configs(conf.current().DATABASE, [current.pk]).get(current.pk)
     if config is None:
         raise not_found("webhook_not_found")
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     trigger = Attempt.Trigger.FORGED if forged else Attempt.Trigger.TEST
     attempt = Attempt(id=new_lease_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
     is_default_test = registered_type is None and not forged

@@ -32,25 +32,23 @@ class PayloadsUnavailable(ActionError, OperationalError):
     code = "unavailable"
 
 
-def evaluate_filter(
-    alias: str, payload_filter: PayloadFilter, event_pks: Sequence[int]
-) -> dict[int, bool | None]:
+def evaluate_filter(payload_filter: PayloadFilter, event_pks: Sequence[int]) -> dict[int, bool | None]:
     """Return whether each event matches, by primary key. The value is None if the payload has been removed.
 
     Raise PayloadsUnavailable if an outbox database or the TENANCY class is unavailable, or if a body cannot
     be decoded.
     """
     results: dict[int, bool | None] = dict.fromkeys(event_pks)
-    for pk, event in load_filter_inputs(alias, event_pks):
+    for pk, event in load_filter_inputs(event_pks):
         results[pk] = event.matches(payload_filter)
     return results
 
 
-def load_filter_inputs(alias: str, event_pks: Sequence[int]) -> Iterator[tuple[int, FilterInput]]:
+def load_filter_inputs(event_pks: Sequence[int]) -> Iterator[tuple[int, FilterInput]]:
     """Yield each event that still has a payload, with its primary key. See `evaluate_filter()` for errors."""
     for start in range(0, len(event_pks), PAYLOADS_PER_QUERY):
         chunk = set(event_pks[start : start + PAYLOADS_PER_QUERY])
-        payloads = read_payloads(alias, chunk, with_cancelled=True)
+        payloads = read_payloads(conf.current().DATABASE, chunk, with_cancelled=True)
         if len(payloads) < len(chunk) or any(payload.is_undecodable for payload in payloads.values()):
             raise PayloadsUnavailable(
                 "the payloads that the endpoint's filter needs are temporarily unavailable",

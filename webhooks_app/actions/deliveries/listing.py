@@ -13,7 +13,6 @@ from typing import Final, Self
 from django.db.models import F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.lookups import IsNull
 
-from ... import conf
 from ...db.keyset import InArray, Key, ScanLimiter, skip_other_periods
 from ...db.transactions import db_now
 from ...models import Attempt, Delivery, Endpoint, Event
@@ -91,7 +90,7 @@ class DeliverySelection:
 
     def select_all(self) -> QuerySet[Delivery]:
         """Return the deliveries, in a form that is efficient for reading all of them."""
-        in_period = build_delivery_key_filter(conf.current().DATABASE, self._build_period())
+        in_period = build_delivery_key_filter(self._build_period())
         matches = (Q(event__in=each.rows) for each in self.events if each.ids is None)
         if not in_period or self.endpoint_id:
             return self._filter(in_period, *matches)
@@ -166,7 +165,7 @@ class DeliverySelection:
         return limit_delivery_scan(self.endpoints, *keys, **options)
 
     def _build_period(self) -> Period:
-        now = db_now(conf.current().DATABASE) if self.since else None
+        now = db_now() if self.since else None
         return Period(since=self.since, until=self.until, due_by=now)
 
     def _filter(self, *conditions: Q) -> QuerySet[Delivery]:

@@ -84,9 +84,9 @@ def _find_outbox_event(public_id: str) -> Event | None:
     return None
 
 
-def _build_event(alias: str, entry: OutboxEntry, partner_id: str | None) -> Event:
+def _build_event(outbox_alias: str, entry: OutboxEntry, partner_id: str | None) -> Event:
     values = {name: getattr(entry, name) for name in _SHARED_COLUMNS}
-    return Event(public_id=entry.event_id, partner_id=partner_id, outbox_alias=alias, **values)
+    return Event(public_id=entry.event_id, partner_id=partner_id, outbox_alias=outbox_alias, **values)
 
 
 def is_event_visible(actor: Actor, event: Event) -> bool:
@@ -165,12 +165,11 @@ def _load_unstored(events: Sequence[Event]) -> list[Event]:
     stored = Event.objects.filter(public_id__in=[event.public_id for event in events])
     stored_ids = set(stored.values_list("public_id", flat=True))
     unstored = [event for event in events if event.public_id not in stored_ids]
-    alias = conf.current().DATABASE
     partners: dict[str, str] = {}
     # The failure of this lookup can be the reason why the events wait.
     with (
-        tolerate_tenancy_errors(alias, "Could not look up the partners of events."),
-        open_cursor(alias) as tx,
+        tolerate_tenancy_errors("Could not look up the partners of events."),
+        open_cursor() as tx,
     ):
         partners = load_partner_ids(tx, {event.tenant_id for event in unstored if event.tenant_id})
     for event in unstored:

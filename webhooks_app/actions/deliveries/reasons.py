@@ -11,7 +11,6 @@ from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
 
-from ... import conf
 from ...core.filters.reasons import UnmetCondition
 from ...db import transactions
 from ...db.outbox import is_outbox_searchable
@@ -95,7 +94,6 @@ class ReasonFinder:
         self._actor = actor
         self._events = events
         self._endpoints = endpoints
-        self._alias = conf.current().DATABASE
 
     def explain(self, event: Event, endpoint: Endpoint) -> Outcome:
         """Return the outcome for an endpoint that has no delivery of the event."""
@@ -182,16 +180,16 @@ class ReasonFinder:
 
     @cached_property
     def _now(self) -> datetime:
-        return transactions.db_now(self._alias)
+        return transactions.db_now()
 
     @cached_property
     def _retention(self) -> Retention:
-        return load_retention(self._alias, keep_on_error=True)
+        return load_retention(keep_on_error=True)
 
     @cached_property
     def _eligible(self) -> Mapping[int, EligibleEvents]:
         return {
-            endpoint.pk: EligibleEvents(self._alias, endpoint, self._now, retention=self._retention)
+            endpoint.pk: EligibleEvents(endpoint, self._now, retention=self._retention)
             for endpoint in self._endpoints
         }
 
@@ -225,6 +223,6 @@ class ReasonFinder:
         if not all(map(is_outbox_searchable, list_outboxes(self._events))):
             return None
         try:
-            return dict(load_filter_inputs(self._alias, sorted(self._readable_pks)))
+            return dict(load_filter_inputs(sorted(self._readable_pks)))
         except PayloadsUnavailable:
             return None

@@ -38,8 +38,8 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
     endpoint = endpoints.filter(public_id=receipt.endpoint_id).only("public_id").first()
     if endpoint is None:
         raise NotFound("the webhook does not exist or does not use receipts", code="webhook_not_found")
-    _check_signature(alias, endpoint, receipt, signature)
-    with transaction.atomic(using=alias), open_cursor(alias) as tx:
+    _check_signature(endpoint, receipt, signature)
+    with transaction.atomic(using=alias), open_cursor() as tx:
         now = lock_states(tx, [endpoint.pk]).now
         deliveries = Delivery.objects.filter(endpoint=endpoint)
         # A receipt's fields are named after the request headers. `webhook_id` is the event's ID, and
@@ -76,8 +76,8 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
     return delivery.public_id
 
 
-def _check_signature(alias: str, endpoint: Endpoint, receipt: Receipt, signature: str) -> None:
-    keys = [each.key for each in load_resolved_keys(alias, endpoint, transactions.db_now(alias))]
+def _check_signature(endpoint: Endpoint, receipt: Receipt, signature: str) -> None:
+    keys = [each.key for each in load_resolved_keys(endpoint, transactions.db_now())]
     if not is_signed(receipt, signature, [key for key in keys if isinstance(key, Secret)]):
         raise PermissionDenied(
             "the receipt is not signed with a secret of this webhook", code="invalid_receipt"

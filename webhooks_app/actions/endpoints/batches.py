@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from ... import conf
 from ...core.batches import BATCH_FORMATS
 from ...core.chat.urls import detect_chat_format, is_secret_url
 from ...core.validation import InvalidValue
@@ -35,7 +34,7 @@ def check_batch(columns: Mapping[str, Any], endpoint: Endpoint, url: str) -> Non
 
 def _has_pending_in_other_format(endpoint: Endpoint) -> bool:
     """A pending delivery keeps the format that its endpoint had when the delivery was created."""
-    pending = select_pending(conf.current().DATABASE, endpoint.pk)
+    pending = select_pending(endpoint.pk)
     for entry in endpoint.formats or ():
         since = datetime.fromtimestamp(entry["since"], UTC)
         if entry["format"] not in BATCH_FORMATS and pending.filter(created_at__gt=since).exists():

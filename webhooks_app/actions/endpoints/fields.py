@@ -181,7 +181,7 @@ def clean_expires_at(value: object) -> datetime | None:
         return None
     if not isinstance(value, datetime) or value.utcoffset() is None:
         raise InvalidValue("expires_at", "must be a date and time with a time zone, or null")
-    if value <= transactions.db_now(conf.current().DATABASE):
+    if value <= transactions.db_now():
         raise InvalidValue("expires_at", "must be in the future, or null")
     return value
 

@@ -281,9 +281,8 @@ def get_current_schemes(keys: Iterable[EndpointSecret]) -> tuple[str, ...]:
 
 def load_active_keys(endpoint: Endpoint) -> list[EndpointSecret]:
     """Return the endpoint's active keys, newest first, without loading the encrypted key material."""
-    alias = conf.current().DATABASE
     rows = EndpointSecret.objects.filter(endpoint_id=endpoint.pk).defer("sealed")
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     return list(rows.exclude(expires_at__lte=now).order_by("-version"))
 
 

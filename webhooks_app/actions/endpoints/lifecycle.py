@@ -76,24 +76,24 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
                 ],
                 fix="Send a test event. The endpoint is enabled if the URL responds correctly.",
             )
-        if current.expires_at is not None and current.expires_at <= transactions.db_now(
-            conf.current().DATABASE
-        ):
+        if current.expires_at is not None and current.expires_at <= transactions.db_now():
             raise InvalidRequest([("expires_at", "is in the past; set a later time, or null")])
         if not state.enabled:
             enable_locked(actor, current, state, _prepare_takeover(actor, current))
     return current
 
 
-def has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
+def has_partner_changed(endpoint: Endpoint) -> bool:
     """Return whether the tenant has left the partner that configured the endpoint."""
     partner_id = endpoint.chosen_by_partner
-    return partner_id is not None and partner_id != load_partner_id(alias, endpoint.tenant_id or "")
+    return partner_id is not None and partner_id != load_partner_id(
+        conf.current().DATABASE, endpoint.tenant_id or ""
+    )
 
 
 def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
     """Return the column updates that transfer a former partner's endpoint to the actor, if any are needed."""
-    if not has_partner_changed(conf.current().DATABASE, endpoint):
+    if not has_partner_changed(endpoint):
         return {}
     require_event_access(actor, endpoint.events)
     # This query is slow, but holding the locks delays no deliveries, because the endpoint is disabled.
@@ -113,8 +113,7 @@ def enable_locked(
 
     `audit_details` is recorded in the audit log, along with the reason why the endpoint was disabled.
     """
-    alias = conf.current().DATABASE
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     details = {"disabled_reason": state.disabled_reason, **audit_details}
     audit.record(actor, "webhook.enabled", endpoint, details=details, now=now)
     Downtime.objects.create(
@@ -124,8 +123,8 @@ def enable_locked(
         last_event_id=Event.objects.aggregate(last=Max("pk"))["last"] or 0,
     )
     start_generation(actor, endpoint, state, {**ENABLED_STATE, **INITIAL_HEALTH}, cause="enabled", now=now)
-    restart_concurrency(alias, endpoint, state)
-    change_endpoint(alias, endpoint, now, columns)
+    restart_concurrency(endpoint, state)
+    change_endpoint(endpoint, now, columns)
 
 
 def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endpoint:
@@ -148,13 +147,12 @@ def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endp
             if state.disabled_reason != FAILING or reason != MANUAL:
                 return current
             details["disabled_reason"] = FAILING.value
-        alias = conf.current().DATABASE
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         # A catch-up starts at `disabled_at`, so an earlier time is kept.
         disabled_at = now if state.enabled else state.disabled_at
         disabled_state = {"enabled": False, "disabled_reason": reason, "disabled_at": disabled_at}
-        change_state(alias, state, disabled_state, new_generation=True)
-        change_endpoint(alias, current, now)
+        change_state(state, disabled_state, new_generation=True)
+        change_endpoint(current, now)
         audit.record(actor, "webhook.disabled", current, details=details, now=now)
     return current
 
@@ -165,10 +163,9 @@ def disable_former_partner_endpoints(actor: Actor, tenant_ids: Collection[str]) 
     Call this in the transaction that moves the tenants to another partner. Otherwise the change is detected
     at the tenant's next event or delivery.
     """
-    alias = conf.current().DATABASE
     rows = Endpoint.objects.filter(deleted_at__isnull=True, chosen_by_partner__isnull=False)
     candidates = rows.filter(tenant_id__in=tenant_ids).order_by("pk")
-    affected = [endpoint for endpoint in candidates if has_partner_changed(alias, endpoint)]
+    affected = [endpoint for endpoint in candidates if has_partner_changed(endpoint)]
     for endpoint in affected:
         with suppress(NotFound):  # The endpoint was deleted concurrently.
             disable(actor, endpoint, reason=PARTNER_CHANGED.value)
@@ -190,10 +187,9 @@ def pause(actor: Actor, endpoint: Endpoint) -> Endpoint:
     require(actor, WEBHOOKS_MANAGE)
     with locked_endpoint(actor, endpoint) as (current, state):
         if state.paused_at is None:
-            alias = conf.current().DATABASE
-            now = transactions.db_now(alias)
-            change_state(alias, state, {"paused_at": now})
-            change_endpoint(alias, current, now)
+            now = transactions.db_now()
+            change_state(state, {"paused_at": now})
+            change_endpoint(current, now)
             audit.record(actor, "webhook.paused", current, now=now)
     return current
 
@@ -213,18 +209,17 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
     """
     require(actor, WEBHOOKS_MANAGE)
     with locked_endpoint(actor, endpoint) as (current, state):
-        alias = conf.current().DATABASE
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         is_paused_or_held = _has_receiver_hold(state, now) or state.paused
         is_breaker_open = state.breaker != EndpointState.Breaker.CLOSED
         if is_paused_or_held or is_breaker_open:
             if is_paused_or_held:
-                change_state(alias, state, _end_holds(state, now))
+                change_state(state, _end_holds(state, now))
                 audit.record(actor, "webhook.resumed", current, now=now)
             if is_breaker_open:
                 columns = {**CLOSED_BREAKER, "window": INITIAL_CONCURRENCY}
                 start_generation(actor, current, state, columns, cause="resumed", now=now)
-            change_endpoint(alias, current, now)
+            change_endpoint(current, now)
     return current
 
 
@@ -235,12 +230,11 @@ def end_outdated_hold(actor: Actor, endpoint: Endpoint) -> None:
     """
     require(actor, WEBHOOKS_MANAGE)
     with locked_endpoint(actor, endpoint) as (current, state):
-        alias = conf.current().DATABASE
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         if _has_receiver_hold(state, now) and state.has_passed_test and not state.paused:
-            change_state(alias, state, _end_holds(state, now))
+            change_state(state, _end_holds(state, now))
             audit.record(actor, "webhook.resumed", current, now=now)
-            change_endpoint(alias, current, now)
+            change_endpoint(current, now)
 
 
 def _has_receiver_hold(state: EndpointState, now: datetime) -> bool:
@@ -271,7 +265,7 @@ def ignore(actor: Actor, endpoint: Endpoint, *, on: bool = True) -> None:
     """
     require(actor, WEBHOOKS_MANAGE)
     with locked_endpoint(actor, endpoint) as (current, state):
-        now = transactions.db_now(conf.current().DATABASE)
+        now = transactions.db_now()
         state.ignored_at = now if on else None
         state.save(update_fields=["ignored_at"])
         audit.record(actor, "webhook.ignored" if on else "webhook.shown", current, now=now)
@@ -286,7 +280,7 @@ def dismiss_missed(actor: Actor, endpoint: Endpoint) -> Endpoint:
     """
     require(actor, WEBHOOKS_MANAGE)
     with locked_endpoint(actor, endpoint) as (current, state):
-        state.dismissed_at = transactions.db_now(conf.current().DATABASE)
+        state.dismissed_at = transactions.db_now()
         state.save(update_fields=["dismissed_at"])
         audit.record(actor, "webhook.missed_dismissed", current, now=state.dismissed_at)
     return current
@@ -305,14 +299,13 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
         PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    alias = conf.current().DATABASE
     with locked_endpoint(actor, endpoint, check) as (current, state):
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         EndpointSecret.objects.filter(endpoint=current).delete()
-        change_state(alias, state, {}, new_generation=True)
-        change_endpoint(alias, current, now, {**erase_fields(current), **_ERASED_SECRETS, "deleted_at": now})
+        change_state(state, {}, new_generation=True)
+        change_endpoint(current, now, {**erase_fields(current), **_ERASED_SECRETS, "deleted_at": now})
         Endpoint.objects.filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
         audit.record(actor, "webhook.deleted", current, now=now)
     # Finish only the first batch of pending deliveries, so that the deletion stays fast. Workers and pruning
     # finish the rest in the background.
-    finish_pending_batch(alias, current.pk, DELETED)
+    finish_pending_batch(conf.current().DATABASE, current.pk, DELETED)

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from typing import Any, Final, NamedTuple
 
-from ... import conf
 from ...core.matching.channels import split_channels
 from ...core.text.texts import translatable
 from ...db import transactions
@@ -58,13 +57,12 @@ def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str,
     """
     require(actor, WEBHOOKS_MANAGE)
     require_event_access(actor, ())
-    alias, draft = conf.current().DATABASE, _build_draft(actor, endpoint, values)
+    draft = _build_draft(actor, endpoint, values)
     # Select the candidates without the channel filter, so that the result shows the events that it rejects.
-    without_channels, now = copy(draft), transactions.db_now(alias)
+    without_channels, now = copy(draft), transactions.db_now()
     without_channels.channels = None
     eligible, candidates = (
-        EligibleEvents(alias, each, now, partner_id=get_partner_id(actor))
-        for each in (draft, without_channels)
+        EligibleEvents(each, now, partner_id=get_partner_id(actor)) for each in (draft, without_channels)
     )
     order = ("-pk",) if draft.scope == "platform" else ("-occurred_at", "-pk")
     recent = candidates.select_in_scope().filter(environment=draft.environment).order_by(*order)
@@ -78,7 +76,7 @@ def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str,
         events = [event for event in events if event.type not in misspelled_types]
         eligible.prefetch(event.pk for event in events)
         inputs = dict(
-            load_filter_inputs(alias, [event.pk for event in events if eligible.is_filtered_out(event.pk)])
+            load_filter_inputs([event.pk for event in events if eligible.is_filtered_out(event.pk)])
         )
     preview_rows = [
         PreviewRow(event, eligible.matches(event), list(_explain(draft, event, inputs.get(event.pk))))

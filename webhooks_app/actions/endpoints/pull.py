@@ -81,7 +81,7 @@ def find_token_endpoint(public_id: str, token: str) -> Endpoint | None:
     """Return the endpoint if the token is its current one."""
     if not public_id.isprintable():
         return None
-    with transactions.open_cursor(conf.current().DATABASE) as tx:
+    with transactions.open_cursor() as tx:
         tx.execute(_FIND_ENDPOINT, {"id": public_id, "digest": _hash_token(token)})
         row = tx.fetchone()
     return None if row is None else Endpoint.from_db(tx.alias, _CONSUMER_FIELDS, row)
@@ -125,16 +125,17 @@ def rotate_token(actor: Actor, endpoint: Endpoint) -> str:
     _require_reader(actor, endpoint)
     if would_block_earlier_events(actor, endpoint):
         raise build_earlier_events_error()
-    alias = conf.current().DATABASE
     token, digest = generate_token()
     with locked_endpoint(actor, endpoint) as (current, _):
         require_event_access(actor, current.events)
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         # A partner that knows the token must lose its access when the tenant leaves.
         partner_id = get_configuring_partner_id(actor, current.tenant_id)
         if current.chosen_by_partner and current.tenant_id is not None:
-            is_current = current.chosen_by_partner == load_partner_id(alias, current.tenant_id)
+            is_current = current.chosen_by_partner == load_partner_id(
+                conf.current().DATABASE, current.tenant_id
+            )
             partner_id = current.chosen_by_partner if is_current else partner_id
-        change_endpoint(alias, current, now, {"pull_token_sha256": digest, "chosen_by_partner": partner_id})
+        change_endpoint(current, now, {"pull_token_sha256": digest, "chosen_by_partner": partner_id})
         audit.record(actor, "webhook.token_rotated", current, now=now)
     return token

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from ... import conf
 from ...core.signing.keys import ED25519, ES256, PUBLIC_PREFIX, SECRET
 from ...db import transactions
 from ...destinations.extensions import group_by_key_type
@@ -19,7 +18,7 @@ from .keys import NewKeys, find_scheme_requiring_secret, is_placeholder
 def change_schemes(actor: Actor, endpoint: Endpoint, schemes: Sequence[str]) -> NewKeys:
     """Assign validated schemes to the current keys. Raise InvalidRequest if the schemes need other keys."""
     require(actor, WEBHOOKS_SECRETS)
-    alias, schemes_by_key_type = conf.current().DATABASE, group_by_key_type(schemes)
+    schemes_by_key_type = group_by_key_type(schemes)
     with locked_endpoint(actor, endpoint) as (current, _):
         require_event_access(actor, current.events)
         rows = EndpointSecret.objects.filter(endpoint=current, expires_at=None).order_by("-version")
@@ -35,8 +34,8 @@ def change_schemes(actor: Actor, endpoint: Endpoint, schemes: Sequence[str]) -> 
             )
         for row in rows:
             rows.filter(pk=row.pk).update(scheme=" ".join(schemes_by_key_type[_get_key_type(row)]))
-        now = transactions.db_now(alias)
-        change_endpoint(alias, current, now)
+        now = transactions.db_now()
+        change_endpoint(current, now)
         details = {"fields": ["signing"], "signing": schemes}
         audit.record(actor, "webhook.updated", current, details=details, now=now)
     return NewKeys(tuple(schemes), None, tuple(row.public_key for row in rows if row.public_key))

@@ -70,8 +70,7 @@ def retarget(
     Raises:
         Conflict: Deliveries are pending and `retarget_pending` is false (`deliveries_pending`).
     """
-    alias = conf.current().DATABASE
-    has_pending = bool(select_pending(alias, endpoint.pk).values_list("pk")[:1])
+    has_pending = bool(select_pending(endpoint.pk).values_list("pk")[:1])
     if has_pending and not retarget_pending:
         raise Conflict(
             "deliveries to the current URL are still pending",
@@ -250,8 +249,7 @@ def _stop_awaiting_receipts(endpoint: Endpoint, columns: Mapping[str, Any]) -> N
     """
     if columns.get("receipts") is not False:
         return
-    alias = conf.current().DATABASE
-    attempts = Attempt.objects.filter(delivery__in=select_pending(alias, endpoint.pk).filter(attempts__gt=0))
+    attempts = Attempt.objects.filter(delivery__in=select_pending(endpoint.pk).filter(attempts__gt=0))
     attempts.filter(status=Attempt.Status.AWAITING_RECEIPT).update(status=Attempt.Status.FAILED)
 
 
@@ -368,14 +366,13 @@ def _apply_changes(
     url_change: UrlChange | None,
     retarget_pending: bool,
 ) -> None:
-    alias = conf.current().DATABASE
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     details = build_audit_details(columns)
     previous_minimum = endpoint.min_in_flight
     if columns.keys() & POLICY_FIELDS and state.breaker != EndpointState.Breaker.CLOSED:
         start_generation(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
     if columns.keys() & ADMISSION_FIELDS:
-        change_state(alias, state, {})  # Make a worker poll the endpoint.
+        change_state(state, {})  # Make a worker poll the endpoint.
     partner_id = get_configuring_partner_id(actor, endpoint.tenant_id)
     if partner_id is not None and (url_change is not None or columns.keys() & RECIPIENT_FIELDS):
         # Record the partner that configures the endpoint. A later change by the tenant or the operator does
@@ -391,12 +388,12 @@ def _apply_changes(
         url, format_name = columns.get("url", endpoint.url), columns.get("format", endpoint.format)
         columns |= chat.build_url_columns(endpoint.public_id, url, format_name)
     if columns:
-        change_endpoint(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
+        change_endpoint(endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
     if columns.keys() & {"url", "min_in_flight"}:
-        restart_concurrency(alias, endpoint, state, previous_minimum=previous_minimum)
+        restart_concurrency(endpoint, state, previous_minimum=previous_minimum)
     if "debounce" in columns:
-        apply_debounce_change(alias, endpoint, now)
+        apply_debounce_change(endpoint, now)
 
 
 def _check_names(changes: Mapping[str, Any], errors: ErrorCollector) -> None:

@@ -69,8 +69,8 @@ MAX_WAIT_SECONDS = 0.25
 _POLL_SECONDS: Final = 0.02
 
 
-def store_broadcast(actor: Actor, draft: Draft, alias: str) -> tuple[Job, bool]:
-    """Return the job for a draft, and whether it is new. Call this in a transaction on the outbox `alias`.
+def store_broadcast(actor: Actor, draft: Draft, outbox_alias: str) -> tuple[Job, bool]:
+    """Return the job for a draft, and whether it is new. Call this in a transaction on `outbox_alias`.
 
     If that database does not store the jobs, a new job is returned unsaved, and fan-out stores it.
 
@@ -82,7 +82,7 @@ def store_broadcast(actor: Actor, draft: Draft, alias: str) -> tuple[Job, bool]:
         raise PermissionDenied("only the platform can broadcast", fix="Use a key with platform scope.")
     job = _build_job(actor, draft)
     jobs_alias = conf.current().DATABASE
-    if alias == jobs_alias:
+    if outbox_alias == jobs_alias:
         job, is_created = store_job(job)
         if is_created:
             audit.record(actor, BEGUN_ACTION, job, details={"type": draft.type})
@@ -90,9 +90,9 @@ def store_broadcast(actor: Actor, draft: Draft, alias: str) -> tuple[Job, bool]:
             _repeat(actor, job, draft)
         return job, is_created
     if draft.event_id is None:
-        return job, append_job_to_outbox(alias, job, draft)
-    with transaction.atomic(using=alias):  # A rejected ID leaves no entry.
-        is_created = append_job_to_outbox(alias, job, draft)
+        return job, append_job_to_outbox(outbox_alias, job, draft)
+    with transaction.atomic(using=outbox_alias):  # A rejected ID leaves no entry.
+        is_created = append_job_to_outbox(outbox_alias, job, draft)
         # Fan-out stores a job before it deletes the entry, so this order finds one of them. If the jobs'
         # database is down, the call must still work. Fan-out then discards a duplicate.
         with suppress(DatabaseError, InterfaceError), transaction.atomic(using=jobs_alias):
@@ -147,7 +147,7 @@ def resume_broadcast(actor: Actor, job: Job) -> Job:
 
 def _requeue_if_failed(actor: Actor, job: Job) -> bool:
     failed = Job.objects.filter(pk=job.pk, kind=Job.Kind.BROADCAST, state=Job.State.FAILED)
-    now = transactions.db_now(conf.current().DATABASE)
+    now = transactions.db_now()
     if not failed.update(
         state=Job.State.QUEUED, error="", finished_at=None, progress_at=now, claimed_until=now
     ):
@@ -173,12 +173,11 @@ def discard_broadcasts(channel: str, environment: str | None) -> None:
 
 def cancel_broadcasts(is_selected: BroadcastTest) -> None:
     """Cancel the selected broadcasts that can still run or be resumed, and remove their payload."""
-    alias = conf.current().DATABASE
     # Fan-out could otherwise start the jobs that are still in an outbox.
     for entry in _find_waiting_entries(is_selected):
-        with transaction.atomic(using=alias):
+        with transaction.atomic(using=conf.current().DATABASE):
             store_job_of_entry(entry)
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     _select_unfinished().filter(public_id__in=_find_stored_ids(is_selected)).update(
         state=Job.State.CANCELLED, payload=None, cancel_requested_at=now, finished_at=now, claimed_until=None
     )
@@ -232,15 +231,15 @@ class _BroadcastBatch(JobBatch):
 class BroadcastSteps:
     """Runs a broadcast. `done` counts the tenants that got an event, and `skipped` the other tenants."""
 
-    def find_batch(self, alias: str, job: Job) -> JobBatch:
+    def find_batch(self, job: Job) -> JobBatch:
         """Wait until the workers have room, and build the entries of the next tenants."""
         endpoints = _select_endpoints(job)
         if job.total is None:  # Counting here keeps the caller's transaction and the fan-out short.
             Job.objects.filter(pk=job.pk).update(total=endpoints.values("tenant_id").distinct().count())
         expires_at = parse_time_param(job.params, "expires_at")
-        if expires_at is not None and expires_at <= transactions.db_now(alias):
+        if expires_at is not None and expires_at <= transactions.db_now():
             return JobBatch((), job.cursor, is_last=True)
-        size, queued_event_ids = _wait_for_room(alias, job)
+        size, queued_event_ids = _wait_for_room(job)
         following = endpoints.filter(tenant_id__gt=job.params["after_tenant"]).order_by("tenant_id")
         tenant_ids = list(map(str, following.values_list("tenant_id", flat=True)[:size]))
         if not tenant_ids:
@@ -288,17 +287,17 @@ def _find_tenants_with_pending_entries(tenant_ids: Collection[str]) -> set[str |
     return set(pending.values_list("tenant_id", flat=True).distinct())
 
 
-def _wait_for_room(alias: str, job: Job) -> tuple[int, list[str]]:
+def _wait_for_room(job: Job) -> tuple[int, list[str]]:
     """Return the number of endpoints whose tenants the next batch can cover, and the events still queued."""
     if conf.current().QUEUE == "inline":  # Nothing is sent until the job has finished.
         return MAX_DUE_ENDPOINTS, []
     limit = MAX_DUE_ENDPOINTS
-    if _has_live_traffic(alias, job):
+    if _has_live_traffic(job):
         limit = min(limit, MAX_DUE_ENDPOINTS_WHILE_LIVE)
     deadline = time.monotonic() + MAX_WAIT_SECONDS
     event_ids = job.params["queued_events"]
     while True:
-        queued = _count_queued(alias, event_ids)
+        queued = _count_queued(event_ids)
         event_ids = list(queued)
         room = limit - sum(min(count, MAX_COUNTED_ENDPOINTS_PER_TENANT) for count in queued.values())
         if room >= limit // 2 or time.monotonic() >= deadline:
@@ -306,20 +305,20 @@ def _wait_for_room(alias: str, job: Job) -> tuple[int, list[str]]:
         time.sleep(_POLL_SECONDS)
 
 
-def _has_live_traffic(alias: str, job: Job) -> bool:
+def _has_live_traffic(job: Job) -> bool:
     # With a subquery instead of these bounds, PostgreSQL reads the whole table unless it is very large.
     last = Event.objects.aggregate(last=Max("pk", default=0))["last"]
     newest = Event.objects.filter(pk__gt=last - _RECENT_EVENT_COUNT, pk__lte=last)
-    recent = newest.filter(recorded_at__gt=transactions.db_now(alias) - _LIVE_PERIOD)
+    recent = newest.filter(recorded_at__gt=transactions.db_now() - _LIVE_PERIOD)
     return recent.exclude(occurred_at=datetime.fromisoformat(job.params["occurred_at"])).exists()
 
 
-def _count_queued(alias: str, event_ids: Collection[str]) -> Counter[str]:
+def _count_queued(event_ids: Collection[str]) -> Counter[str]:
     """Return at how many of its tenant's endpoints each event waits for a worker, or 1 before its fan-out.
 
     The queries select only by event ID, so that the database cannot choose to scan a backlog.
     """
-    now = transactions.db_now(alias)
+    now = transactions.db_now()
     oldest = now - MAX_QUEUED_AGE
     # This includes endpoints that wait for a shared rate limit, for which live events compete with them.
     soon = now + timedelta(seconds=SHARED_REFILL_SECONDS)

@@ -136,10 +136,9 @@ def prune(
     Raises:
         Exception: The first error of any step. The other steps have still run.
     """
-    alias = conf.current().DATABASE
-    request_number = pruning_state.load_state(alias).request_number
-    retention = load_retention(alias, keep_on_error=True)
-    run = PruneRun(alias, now or transactions.db_now(alias), batch, retention, is_continuation)
+    request_number = pruning_state.load_state().request_number
+    retention = load_retention(keep_on_error=True)
+    run = PruneRun(conf.current().DATABASE, now or transactions.db_now(), batch, retention, is_continuation)
     errors: list[Exception] = []
     started_at = recorded_at = time.monotonic()
     finished = True
@@ -148,7 +147,7 @@ def prune(
             on_progress(run.counts)
         checked_at = time.monotonic()
         if checked_at - recorded_at >= PROGRESS_INTERVAL_SECONDS:
-            pruning_state.record_progress(alias)
+            pruning_state.record_progress()
             recorded_at = checked_at
         if (max_seconds is not None and checked_at - started_at > max_seconds) or not should_continue():
             finished = False
@@ -159,9 +158,9 @@ def prune(
     if errors:
         raise errors[0]
     if finished:
-        pruning_state.record_finish(alias, request_number)
+        pruning_state.record_finish(request_number)
     else:
-        pruning_state.record_progress(alias)
+        pruning_state.record_progress()
     return PruneResult(**run.counts, finished=finished)
 
 

@@ -276,7 +276,7 @@ def _limit_event_scan(
     period = Period(since=filters.get("occurred_at__gte"), until=filters.get("occurred_at__lt"), due_by=None)
     if columns != ("pk",) or not (period.since or period.until):
         return limiter
-    keys = EventKeys(scanned_rows.db, period, has_due_events=False)
+    keys = EventKeys(period, has_due_events=False)
     return skip_other_periods(limiter, keys.find_previous, "pk", has_until=bool(period.until))
 
 

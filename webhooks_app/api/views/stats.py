@@ -8,7 +8,6 @@ from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from ... import conf
 from ...actions.access.quotas import limit_query_time
 from ...actions.access.visible import get_endpoint, visible_endpoints
 from ...db import transactions
@@ -52,8 +51,8 @@ class StatsViewSet(ApiViewSet):
                 raise InvalidRequest([("since", message)]) from None
 
     def _filter_statistics(self) -> QuerySet[Statistic]:
-        alias, query = conf.current().DATABASE, self.query
-        now = transactions.db_now(alias)
+        query = self.query
+        now = transactions.db_now()
         rows = Statistic.objects.filter(at__gte=query.get("since", now - timedelta(days=1)))
         if "until" in query:
             rows = rows.filter(at__lt=query["until"])

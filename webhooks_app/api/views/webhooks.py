@@ -340,12 +340,11 @@ class WebhookViewSet(ApiViewSet):
 
         Statistics are omitted. To see them, get the health of a single webhook.
         """
-        alias = conf.current().DATABASE
-        now = transactions.db_now(alias)
+        now = transactions.db_now()
         rows = visible_endpoints(self.actor).filter(**self.filters).select_related("state")
         # These columns can be large and are not part of the response.
         rows = rows.defer("identity_ids", "events", "headers")
-        return self.respond_with_page([Health(alias, row, now) for row in self.paginate_queryset(rows)])
+        return self.respond_with_page([Health(row, now) for row in self.paginate_queryset(rows)])
 
     @Operation(
         "matchWebhooks",
@@ -376,10 +375,7 @@ class WebhookViewSet(ApiViewSet):
 
 
 def _load_health(actor: Actor, public_id: str) -> Health:
-    alias = conf.current().DATABASE
-    return Health(
-        alias, get_endpoint(actor, public_id), transactions.db_now(alias), partner_id=get_partner_id(actor)
-    )
+    return Health(get_endpoint(actor, public_id), transactions.db_now(), partner_id=get_partner_id(actor))
 
 
 def _serialize_new_keys(keys: NewKeys) -> dict[str, Any]:

@@ -5,7 +5,6 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from ... import conf
 from ...actions.access.actor import operator
 from ...core.text.readable import make_readable
 from ...core.text.trimming import trim
@@ -72,7 +71,7 @@ class Command(DatabaseCommand):
                 type=selection.types,
                 tenant=selection.tenant_id,
                 since=selection.since,
-                until=selection.until or db_now(conf.current().DATABASE),
+                until=selection.until or db_now(),
                 state=options["states"],
             )
             self.stdout.write(f"To retry these events, run:\n  {command}")

@@ -14,7 +14,6 @@ from django.core import mail
 from django.core.mail.backends import smtp
 from django.db.models import Exists, OuterRef
 
-from ...conf import current
 from ...core.monitoring.email_recipients import (
     RETRY_PERIOD,
     is_permanent_rejection,
@@ -54,7 +53,7 @@ def send_email(message: mail.EmailMessage, endpoint: Endpoint | None = None) -> 
             raise
         return
     if deferred:
-        now = db_now(current().DATABASE)
+        now = db_now()
         DeferredEmail.objects.create(
             endpoint_id=endpoint.pk if endpoint else None,
             audience=audience,
@@ -72,7 +71,7 @@ def send_email(message: mail.EmailMessage, endpoint: Endpoint | None = None) -> 
 
 def retry_deferred_emails(*, to_owners: bool, should_stop: Callable[[], bool] = lambda: False) -> None:
     """Retry the owner emails or the alerts that are due. Workers can call this concurrently."""
-    now = db_now(current().DATABASE)
+    now = db_now()
     existing = Endpoint.objects.filter(pk=OuterRef("endpoint_id"), deleted_at=None)
     due = DeferredEmail.objects.filter(endpoint_id__isnull=not to_owners, due_at__lte=now)
     rows = due.annotate(has_endpoint=Exists(existing)).order_by("due_at")

@@ -24,12 +24,11 @@ REPEAT_SECONDS: Final = 3_600
 
 def send_wrong_keys_alert() -> None:
     """Send the alert to each channel for which it is due. Workers can call this concurrently."""
-    alias = current().DATABASE
-    database_name = connections[alias].settings_dict["NAME"]
+    database_name = connections[current().DATABASE].settings_dict["NAME"]
     details = f"The worker is {node_name()}, and its database is {database_name}. {WRONG_KEYS_FIX}"
     sections = [AlertSection(f"{WRONG_KEYS_MESSAGE}.", details)]
     for channel, send in get_channels().items():
-        now = int(transactions.db_now(alias).timestamp())
+        now = int(transactions.db_now().timestamp())
         # The row's value is the Unix time at which the alert is due again.
         name = f"wrong_keys:{channel}"
         PipelineLock.objects.get_or_create(name=name)

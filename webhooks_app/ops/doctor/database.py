@@ -49,9 +49,8 @@ def check_databases() -> Iterator[Finding]:
 
 def check_writes() -> Iterator[Finding]:
     """Fail if the delivery database is not read-only, but has rejected a worker's write."""
-    alias = current().DATABASE
-    if (name := find_rejection(alias)) not in (None, READ_ONLY):
-        yield failed(f"database {alias}", f"rejects writes ({name})", REJECTED_WRITES_FIX)
+    if (name := find_rejection()) not in (None, READ_ONLY):
+        yield failed(f"database {current().DATABASE}", f"rejects writes ({name})", REJECTED_WRITES_FIX)
 
 
 def check_sequences() -> Iterator[Finding]:
@@ -156,7 +155,7 @@ def _find_missing_tables(connection: Any) -> list[str]:
 def check_clock() -> Iterator[Finding]:
     """Compare this machine's clock with the database clock, which is used for scheduling and signing."""
     before = timezone.now()
-    database_now = transactions.db_now(current().DATABASE)
+    database_now = transactions.db_now()
     after = timezone.now()
     # The clocks agree if the database time is between the two local readings.
     difference = max(before - database_now, database_now - after, timedelta(0))

@@ -39,15 +39,14 @@ def check_deliveries() -> Iterator[Finding]:
 
 def check_stalls() -> Iterator[Finding]:
     """Yield a finding if any endpoint is stalled."""
-    alias = current().DATABASE
-    now = transactions.db_now(alias)
-    if stalls := find_stalls(alias, now):
+    now = transactions.db_now()
+    if stalls := find_stalls(now):
         yield describe_stalls(stalls, now)
 
 
 def describe_stalls(stalls: Sequence[Stall], now: datetime) -> Finding:
     """Return the finding for some stalls, which must be ordered longest first."""
-    if rejection := find_rejection(current().DATABASE):
+    if rejection := find_rejection():
         error = f"the database rejects writes ({rejection})"
         stalls = [replace(stall, error=stall.error or error) for stall in stalls]
     first = stalls[0]
@@ -80,9 +79,8 @@ def _format_cause(stall: Stall) -> str:
 
 
 def _check_overdue() -> Finding:
-    alias = current().DATABASE
-    now = transactions.db_now(alias)
-    oldest_due = find_oldest_due(alias, now)
+    now = transactions.db_now()
+    oldest_due = find_oldest_due(now)
     if oldest_due is None:
         return ok(SUBJECT, "no deliveries are overdue")
     due_at, public_id = oldest_due
@@ -90,12 +88,12 @@ def _check_overdue() -> Finding:
     if now - due_at <= DELAY_WARNING_THRESHOLD:
         return ok(SUBJECT, message)
     endpoint = Endpoint.objects.select_related("state").get(public_id=public_id)
-    if error := check_owner(alias, endpoint).error:
+    if error := check_owner(endpoint).error:
         fix = "Search the workers' log for the error, and fix the class or its data. No event is lost."
         return warning(SUBJECT, f"{message} because {error}", fix)
-    if limit_name := find_limiting_rate(alias, endpoint, now):
+    if limit_name := find_limiting_rate(endpoint, now):
         fix = _RATE_LIMIT_HINTS[limit_name].format(host_setting=name_host_setting(endpoint.url))
         return warning(SUBJECT, f"{message} because of the {limit_name} rate limit", fix)
     hint = format_worker_hint(current().QUEUE_NAME)
     fix = f"{hint} If workers are already running, check their log and the receiver's speed."
-    return warning(SUBJECT, message, add_snapshot_advice(fix, alias, now))
+    return warning(SUBJECT, message, add_snapshot_advice(fix, current().DATABASE, now))

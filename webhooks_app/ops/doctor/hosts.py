@@ -7,7 +7,6 @@ from typing import Final
 
 from django.db.models import Q
 
-from ...conf import current
 from ...core.monitoring.overloaded_hosts import (
     ACTIVITY_PERIOD,
     FAILURE_PERIOD,
@@ -36,7 +35,7 @@ def build_timeout_filter(now: datetime) -> Q:
 
 def check_shared_hosts() -> Iterator[Finding]:
     """Warn about each host at which the requests of many tenants have recently timed out."""
-    now = transactions.db_now(current().DATABASE)
+    now = transactions.db_now()
     affected = _count_tenants_by_host(build_timeout_filter(now))
     candidates = [host for host, count in affected.items() if count >= MIN_AFFECTED_TENANTS]
     if not candidates:

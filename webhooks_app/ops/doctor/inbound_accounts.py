@@ -25,12 +25,12 @@ def check_accounts() -> Iterator[Finding]:
     settings = current()
     accounts = list_accounts()
     if isinstance(settings.INBOUND_SECRETS, str):
-        rows = InboundAccount.objects.using(settings.DATABASE)
+        rows = InboundAccount.objects.all()
         rejecting = rows.filter(Q(accepted_at=None) | Q(rejected_at__gt=F("accepted_at")))
         named = {str(row): row for row in rejecting.order_by("-rejected_at")[:MAX_LISTED_TENANTS]}
         accounts = list(({str(account): account for account in accounts} | named).values())
     if accounts:
-        now = db_now(settings.DATABASE)
+        now = db_now()
         yield from (ok(SUBJECT, escape_unprintable(_describe(account, now))) for account in accounts)
 
 

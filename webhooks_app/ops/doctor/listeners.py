@@ -29,7 +29,7 @@ def check_calls() -> Iterator[Finding]:
         if names:
             yield ok(SUBJECT, "no calls are waiting")
         return
-    age = db_now(settings.DATABASE) - oldest.created_at
+    age = db_now() - oldest.created_at
     count = calls[:MAX_COUNTED_CALLS].count()
     message = (
         f"waiting calls: {'at least ' if count == MAX_COUNTED_CALLS else ''}{count:,}; "

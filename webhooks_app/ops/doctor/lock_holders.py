@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from django.db import Error, connections
 
+from ... import conf
 from ...core.text.untrusted import sanitize_name
 from ...db import transactions
 from ...db.optional_queries import is_rejection, log_rejection
@@ -38,12 +39,13 @@ class LockHolder(NamedTuple):
     transaction_age: timedelta | None
 
 
-def find_lock_holder(alias: str, lock_name: str) -> LockHolder | None:
+def find_lock_holder(lock_name: str) -> LockHolder | None:
     """Return the session that holds a named lock, or None if there is none or the lookup is not possible."""
+    alias = conf.current().DATABASE
     if connections[alias].vendor != "postgresql":
         return None
     try:
-        with transactions.statement_timeout(alias, TIMEOUT_SECONDS), transactions.open_cursor(alias) as tx:
+        with transactions.statement_timeout(alias, TIMEOUT_SECONDS), transactions.open_cursor() as tx:
             tx.execute(_FIND_LOCK_HOLDER, {"name": lock_name})
             row = tx.fetchone()
     except (Error, transactions.StatementTimeout) as error:
@@ -57,16 +59,16 @@ def find_lock_holder(alias: str, lock_name: str) -> LockHolder | None:
     return LockHolder(*row) if row else None
 
 
-def choose_fan_out_advice(usual_advice: str, alias: str, lock_name: str) -> str:
+def choose_fan_out_advice(usual_advice: str, lock_name: str) -> str:
     """Return the advice for late events. Another worker does not help while a session keeps the lock."""
-    holder = find_lock_holder(alias, lock_name)
+    holder = find_lock_holder(lock_name)
     if holder is None:
         return usual_advice
     remedy = (
         f"end the session with 'SELECT pg_terminate_backend({holder.pid})', which loses no events. "
         'See "Dead and frozen workers" in the manual.'
     )
-    session = _describe_session(alias, holder)
+    session = _describe_session(holder)
     if holder.transaction_age is None:  # The holder may be a healthy worker.
         return f"{usual_advice} {session} holds the fan-out lock. If no events are sent at all, {remedy}"
     if holder.transaction_age < MIN_BLOCKING_TIME:
@@ -77,8 +79,8 @@ def choose_fan_out_advice(usual_advice: str, alias: str, lock_name: str) -> str:
     )
 
 
-def _describe_session(alias: str, holder: LockHolder) -> str:
-    details = [f"database {alias}"]
+def _describe_session(holder: LockHolder) -> str:
+    details = [f"database {conf.current().DATABASE}"]
     if holder.application:
         details.append(f'application "{sanitize_name(holder.application)}"')
     if holder.address:

@@ -6,7 +6,6 @@ from typing import Final
 from django.db.models import Q
 from django.utils.timezone import localtime
 
-from ...conf import current
 from ...core.monitoring.network import MIN_REPORTED_DURATION
 from ...db import transactions
 from ...pipeline.record.outages import (
@@ -30,13 +29,12 @@ RECOVERY_ADVICE: Final = (
 
 def check_network() -> Iterator[Finding]:
     """Yield a finding if the network has been down for a few minutes."""
-    alias = current().DATABASE
-    outage = find_outage(alias)
+    outage = find_outage()
     if outage is None:
         return
-    if transactions.db_now(alias) - max(outage.since, outage.responded_at) < MIN_REPORTED_DURATION:
+    if transactions.db_now() - max(outage.since, outage.responded_at) < MIN_REPORTED_DURATION:
         return
-    total = select_customer_endpoints(alias).filter(ACTIVE, deleted_at=None).count()
+    total = select_customer_endpoints().filter(ACTIVE, deleted_at=None).count()
     silent_count = outage.errors.total()
     errors = ", ".join(f"{error}: {count:,}" for error, count in outage.errors.most_common())
     message = (
@@ -47,7 +45,7 @@ def check_network() -> Iterator[Finding]:
     fix = _FIX
     if outage.first_stopped_at < outage.since:
         fix += f" Some hosts stopped earlier, from {localtime(outage.first_stopped_at):%Y-%m-%d %H:%M %z} on."
-    witnesses = select_witnesses(alias).filter(ACTIVE)
+    witnesses = select_witnesses().filter(ACTIVE)
     was_tried = Q(state__last_failure_at__gt=outage.responded_at) | Q(state__blocked_at__isnull=False)
     if untried_count := count_customers(witnesses) - count_customers(witnesses.filter(was_tried)):
         fix = (

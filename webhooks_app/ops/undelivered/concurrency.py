@@ -93,7 +93,7 @@ def get_endpoint_concurrency(endpoint: Endpoint, adaptive_limit: int) -> int:
 
 
 def find_concurrency_hold(
-    alias: str, endpoint: Endpoint, now: datetime, *, due_before: datetime
+    endpoint: Endpoint, now: datetime, *, due_before: datetime
 ) -> ConcurrencyHold | None:
     """Return the limit if a live worker uses it up while a delivery from `due_before` could be sent."""
     state = endpoint.state
@@ -108,7 +108,7 @@ def find_concurrency_hold(
         return None
     params = {"endpoint": endpoint.pk, "now": now, "due_before": due_before, "limit": MAX_COUNTED}
     priorities = [(priority,) for priority in QUEUED_PRIORITIES]
-    with open_cursor(alias) as tx:
+    with open_cursor() as tx:
         if not tx.query_union(_FIND_SENDABLE, params, ({"priority": "int"}, priorities)):
             return None
     if limit == endpoint.max_in_flight:

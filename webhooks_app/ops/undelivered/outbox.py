@@ -22,7 +22,7 @@ MAX_READ_ENTRIES: Final = 200
 _COLUMNS: Final = ("type", "tenant_id", "identity_id", "channels", "environment", "recorded_at")
 
 
-def find_stuck_events(alias: str, endpoints: Sequence[Endpoint], now: datetime) -> dict[int, datetime]:
+def find_stuck_events(endpoints: Sequence[Endpoint], now: datetime) -> dict[int, datetime]:
     """Return when the oldest stuck event of each endpoint was recorded, by endpoint ID.
 
     An event is stuck if no worker has processed it for STALL_PERIOD. Payload filters are not applied.
@@ -31,7 +31,7 @@ def find_stuck_events(alias: str, endpoints: Sequence[Endpoint], now: datetime) 
     """
     found: dict[int, datetime] = {}
     for outbox in current().OUTBOX_DATABASES if endpoints else ():
-        _keep_oldest(found, _try_search(alias, outbox, endpoints, now - STALL_PERIOD))
+        _keep_oldest(found, _try_search(outbox, endpoints, now - STALL_PERIOD))
     return found
 
 
@@ -45,29 +45,27 @@ def find_delayed_tenants(outbox: str, cutoff: datetime) -> dict[str, datetime]:
     return {tenant_id or "": oldest_at for tenant_id, oldest_at in groups.annotate(Min("recorded_at"))}
 
 
-def _try_search(
-    alias: str, outbox: str, endpoints: Sequence[Endpoint], cutoff: datetime
-) -> dict[int, datetime]:
-    if outbox == alias:
-        return _search(alias, outbox, endpoints, cutoff)
+def _try_search(outbox: str, endpoints: Sequence[Endpoint], cutoff: datetime) -> dict[int, datetime]:
+    if outbox == current().DATABASE:
+        return _search(outbox, endpoints, cutoff)
     try:
         with savepoint_if_atomic(outbox):
-            return _search(alias, outbox, endpoints, cutoff)
+            return _search(outbox, endpoints, cutoff)
     except Error:  # An unavailable outbox must not hide the accounts. The doctor and the alerts report it.
         return {}
 
 
-def _search(alias: str, outbox: str, endpoints: Sequence[Endpoint], cutoff: datetime) -> dict[int, datetime]:
+def _search(outbox: str, endpoints: Sequence[Endpoint], cutoff: datetime) -> dict[int, datetime]:
     oldest_at, has_quarantined = inspect_outbox(outbox)
     rows = OutboxEntry.objects.using(outbox).only(*_COLUMNS)
     found: dict[int, datetime] = {}
     if oldest_at is not None and oldest_at <= cutoff:
         pending = rows.filter(dispatched_at=None, set_aside_at=None).order_by("tenant_id", "pk")
-        found |= _match_entries(alias, pending, endpoints, cutoff)
+        found |= _match_entries(pending, endpoints, cutoff)
     if has_quarantined:
         quarantined = rows.filter(set_aside_at__isnull=False, failures__gte=MAX_FAILURES).order_by("pk")
         working = [endpoint for endpoint in endpoints if not endpoint.state.is_failing]
-        _keep_oldest(found, _match_entries(alias, quarantined, working, cutoff))
+        _keep_oldest(found, _match_entries(quarantined, working, cutoff))
     return found
 
 
@@ -77,13 +75,13 @@ def _keep_oldest(found: dict[int, datetime], others: dict[int, datetime]) -> Non
 
 
 def _match_entries(
-    alias: str, rows: QuerySet[OutboxEntry], endpoints: Sequence[Endpoint], cutoff: datetime
+    rows: QuerySet[OutboxEntry], endpoints: Sequence[Endpoint], cutoff: datetime
 ) -> dict[int, datetime]:
     """Return when the first of these entries that each endpoint subscribes to was recorded."""
     entries = {
         tenant_id: _read_entries(rows, tenant_id) for tenant_id in {row.tenant_id for row in endpoints}
     }
-    partners = _PartnerLookup(alias)
+    partners = _PartnerLookup()
     found = {}
     for endpoint in endpoints:
         subscription = build_subscription(endpoint)
@@ -113,12 +111,11 @@ def _read_entries(rows: QuerySet[OutboxEntry], tenant_id: str | None) -> list[Ou
 class _PartnerLookup(dict[str | None, str | None]):
     """The partner of each tenant, or None if it has none or the TENANCY class fails."""
 
-    def __init__(self, alias: str) -> None:
+    def __init__(self) -> None:
         super().__init__({None: None})
-        self._alias = alias
 
     def __missing__(self, tenant_id: str) -> str | None:
         self[tenant_id] = None
-        with tolerate_tenancy_errors(self._alias, "Could not look up the partner of tenant %r.", tenant_id):
-            self[tenant_id] = load_partner_id(self._alias, tenant_id)
+        with tolerate_tenancy_errors("Could not look up the partner of tenant %r.", tenant_id):
+            self[tenant_id] = load_partner_id(current().DATABASE, tenant_id)
         return self[tenant_id]

@@ -56,25 +56,24 @@ _COLUMN_TYPES: Final = {"endpoint_id": "bigint", "dismissed_at": "timestamptz", 
 
 
 def count_recoverable_failures(
-    alias: str, endpoints: Sequence[Endpoint], eligible: Mapping[int, EligibleEvents], now: datetime
+    endpoints: Sequence[Endpoint], eligible: Mapping[int, EligibleEvents], now: datetime
 ) -> Counter[int]:
     """Return the counts by endpoint ID. `eligible` has the same keys.
 
     Payloads are not read, so an event counts even if it fails a payload filter that was added later.
     """
-    return _count_recoverable(_LIST_FAILURES, alias, endpoints, eligible, now=now)
+    return _count_recoverable(_LIST_FAILURES, endpoints, eligible, now=now)
 
 
 def count_recoverable_retries(
-    alias: str, endpoints: Sequence[Endpoint], eligible: Mapping[int, EligibleEvents], now: datetime
+    endpoints: Sequence[Endpoint], eligible: Mapping[int, EligibleEvents], now: datetime
 ) -> Counter[int]:
     """Count the later retries, like `count_recoverable_failures()`."""
-    return _count_recoverable(_LIST_LATER_RETRIES, alias, endpoints, eligible, now=now)
+    return _count_recoverable(_LIST_LATER_RETRIES, endpoints, eligible, now=now)
 
 
 def _count_recoverable(
     deliveries_sql: str,
-    alias: str,
     endpoints: Sequence[Endpoint],
     eligible: Mapping[int, EligibleEvents],
     *,
@@ -83,7 +82,7 @@ def _count_recoverable(
     table = [
         (row.pk, row.state.dismissed_at or EPOCH, eligible[row.pk].retention_cutoff) for row in endpoints
     ]
-    with open_cursor(alias) as tx:
+    with open_cursor() as tx:
         params = {"now": now, "soon": now + MIN_RETRY_DELAY, "limit": counts.MAX_COUNTED}
         groups = tx.query_union(
             _COUNT_EVENT_GROUPS.format(deliveries=deliveries_sql), params, (_COLUMN_TYPES, table)

@@ -125,12 +125,12 @@ def _copy_events(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Let
     only one delivery per event, and its receiver would discard a second request with the same event ID. The
     ID of a copy is deterministic, so a delivery that fails again does not create another letter.
     """
-    stored = Delivery.objects.using(tx.alias).filter(
+    stored = Delivery.objects.filter(
         event_id__in={letter.event_id for letter in letters}, dead_letter__isnull=False
     )
     sources = {(row.endpoint_id, row.event_id): _get_source(str(row.dead_letter)) for row in stored}
     letter_delivery_ids = {row.pk for row in stored}
-    rows = Event.objects.using(tx.alias).defer("body")
+    rows = Event.objects.defer("body")
     events = rows.in_bulk({event_id for _, event_id in sources})
     events |= rows.in_bulk({event.replay_of for event in events.values() if event.replay_of})
     copies: dict[_Letter, Event] = {}

@@ -201,8 +201,8 @@ def take_gap_positions(tx: Tx, lanes: Collection[Lane], count: int) -> int:
     return max(middle_of_gap, _read_last_position(tx, lanes)) + 1
 
 
-def _advance_counter(alias: str, count: int) -> None:
-    run_transaction(alias, partial(reserve_positions, count=count), durable=False, skip_locked=True)
+def _advance_counter(delivery_alias: str, count: int) -> None:
+    run_transaction(delivery_alias, partial(reserve_positions, count=count), durable=False, skip_locked=True)
 
 
 def _read_last_position(tx: Tx, lanes: Collection[Lane]) -> int:

@@ -44,7 +44,7 @@ def store_job(job: Job) -> tuple[Job, bool]:
     return Job.objects.get_or_create(public_id=job.public_id, defaults=values)
 
 
-def append_job_to_outbox(alias: str, job: Job, draft: Draft) -> bool:
+def append_job_to_outbox(outbox_alias: str, job: Job, draft: Draft) -> bool:
     """Write the entry for an unsaved job. Return False if the outbox already has an entry for it.
 
     Raise InvalidEvent if that entry is for another type.
@@ -53,10 +53,13 @@ def append_job_to_outbox(alias: str, job: Job, draft: Draft) -> bool:
     entry = replace(
         draft, type=BROADCAST_TYPE, tenant_id=None, event_id=job.public_id, attributes=description
     )
-    [ref] = append_to_outbox(alias, [entry], current())
+    [ref] = append_to_outbox(outbox_alias, [entry], current())
     if not ref.created:
         stored = (
-            select_job_entries(alias).filter(event_id=ref.id).values_list("attributes", flat=True).first()
+            select_job_entries(outbox_alias)
+            .filter(event_id=ref.id)
+            .values_list("attributes", flat=True)
+            .first()
         )
         if stored and json.loads(stored)["params"]["type"] != draft.type:
             raise InvalidEvent("event_id", REUSED_ID_MESSAGE)

@@ -155,11 +155,11 @@ def raise_counters(tx: Tx, minimums: Mapping[CounterKey, int]) -> None:
     _increment(tx, {key: number - stored[key] for key, number in minimums.items() if stored[key] < number})
 
 
-def advance_counters(alias: str, margin: int) -> int:
+def advance_counters(outbox_alias: str, margin: int) -> int:
     """Add a margin to the floor and to every counter of an outbox, and return the number of counters."""
-    counters = OwnerSequence.objects.using(alias)
+    counters = OwnerSequence.objects.using(outbox_alias)
     tenant_id, kind, owner_id = FLOOR_KEY
-    with transaction.atomic(using=alias):
+    with transaction.atomic(using=outbox_alias):
         counters.get_or_create(tenant_id=tenant_id, kind=kind, owner_id=owner_id, defaults={"last": 0})
         return counters.update(last=F("last") + margin) - 1
 

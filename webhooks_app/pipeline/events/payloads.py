@@ -85,7 +85,7 @@ def prefetch_payloads(tx: Tx, event_ids: Collection[int]) -> Result:
 
 
 def read_payloads(
-    alias: str, event_ids: Collection[int], *, with_cancelled: bool = False
+    delivery_alias: str, event_ids: Collection[int], *, with_cancelled: bool = False
 ) -> dict[int, Payload]:
     """Return the payloads by event primary key, with one query plus one for each other outbox database.
 
@@ -97,19 +97,19 @@ def read_payloads(
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up. Canceled
     and erased events are omitted too unless `with_cancelled` is set, so they stay unsent until withdrawn.
     """
-    rows = fetch_rows(alias, _READ_PAYLOADS, {"alias": alias, "ids": event_ids})
-    return build_payloads(alias, event_ids, rows, with_cancelled=with_cancelled)
+    rows = fetch_rows(delivery_alias, _READ_PAYLOADS, {"alias": delivery_alias, "ids": event_ids})
+    return build_payloads(delivery_alias, event_ids, rows, with_cancelled=with_cancelled)
 
 
 def build_payloads(
-    alias: str, event_ids: Collection[int], raw_rows: Sequence[Any], *, with_cancelled: bool = False
+    delivery_alias: str, event_ids: Collection[int], raw_rows: Sequence[Any], *, with_cancelled: bool = False
 ) -> dict[int, Payload]:
     """Return the result of `read_payloads()` for rows that have been read from the delivery database."""
     rows = list(map(_PayloadRow._make, raw_rows))
     payloads = {event_id: Payload("", "", None) for event_id in set(event_ids) - {row.id for row in rows}}
     stored_days = {row.tenant_id: row.retention_days for row in rows}
     days = get_scheduler_state().backoffs.payloads.look_up(
-        alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
+        delivery_alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
     )
     by_outbox: dict[str, list[_PayloadRow]] = {}
     for row in rows:
@@ -119,11 +119,11 @@ def build_payloads(
         payloads[row.id] = _build_payload(
             row, (body, row.traceparent, row.tracestate, row.attributes, row.is_cancelled), days
         )
-        if row.body is None and row.outbox_alias is not None and row.outbox_alias != alias:
+        if row.body is None and row.outbox_alias is not None and row.outbox_alias != delivery_alias:
             by_outbox.setdefault(row.outbox_alias, []).append(row)
     for outbox_alias, outbox_rows in by_outbox.items():
         bodies = (
-            _build_replay_bodies(alias, outbox_rows)
+            _build_replay_bodies(delivery_alias, outbox_rows)
             if outbox_alias == REPLAY_COPY_ALIAS
             else _read_outbox_bodies(outbox_alias, outbox_rows)
         )
@@ -135,9 +135,9 @@ def build_payloads(
     return {key: payload for key, payload in payloads.items() if with_cancelled or not payload.is_cancelled}
 
 
-def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
+def _build_replay_bodies(delivery_alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
     """Build the bodies of replay copies. A copy is omitted if its original is temporarily unavailable."""
-    originals = read_payloads(alias, {row.replay_of for row in copies}, with_cancelled=True)
+    originals = read_payloads(delivery_alias, {row.replay_of for row in copies}, with_cancelled=True)
     return {
         row.id: (
             _build_replay_body(row, original),

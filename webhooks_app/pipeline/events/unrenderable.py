@@ -31,7 +31,7 @@ PAYLOADS_PER_QUERY: Final = 10
 
 
 def mark_unrenderable(
-    alias: str, lease: Lease, results: Sequence[SendResult], configs: Mapping[int, EndpointConfig]
+    delivery_alias: str, lease: Lease, results: Sequence[SendResult], configs: Mapping[int, EndpointConfig]
 ) -> None:
     """Set `is_unrenderable` on the results whose event cannot be rendered, although another one can."""
     # Whether a control event can be rendered, by endpoint ID and event primary key.
@@ -42,7 +42,7 @@ def mark_unrenderable(
             continue
         config = configs[delivery.endpoint_id]
         sign = send_result.sent is not None and send_result.sent.result.detail == "signature_scheme"
-        if any(_render_controls(alias, lease, delivery, config, verdicts=verdicts, sign=sign)):
+        if any(_render_controls(delivery_alias, lease, delivery, config, verdicts=verdicts, sign=sign)):
             # Render the event again, because the error may have been temporary.
             send_result.is_unrenderable = not can_render(
                 lease, delivery, config, send_result.payload, sign=sign
@@ -65,7 +65,7 @@ def _is_suspect(send_result: SendResult) -> bool:
 
 
 def _render_controls(
-    alias: str,
+    delivery_alias: str,
     lease: Lease,
     delivery: ClaimedDelivery,
     config: EndpointConfig,
@@ -74,12 +74,12 @@ def _render_controls(
     sign: bool,
 ) -> Iterator[bool]:
     """Yield whether each of the delivery's control events can be rendered."""
-    controls = _find_controls(alias, delivery)
+    controls = _find_controls(delivery)
     event_ids = list(controls)
     for start in range(0, len(event_ids), PAYLOADS_PER_QUERY):
         chunk = event_ids[start : start + PAYLOADS_PER_QUERY]
         untested = [event_id for event_id in chunk if (delivery.endpoint_id, event_id) not in verdicts]
-        payloads = read_payloads(alias, untested) if untested else {}
+        payloads = read_payloads(delivery_alias, untested) if untested else {}
         for event_id in chunk:
             key = (delivery.endpoint_id, event_id)
             if key not in verdicts:
@@ -89,9 +89,9 @@ def _render_controls(
             yield verdicts[key]
 
 
-def _find_controls(alias: str, delivery: ClaimedDelivery) -> dict[int, ClaimedDelivery]:
+def _find_controls(delivery: ClaimedDelivery) -> dict[int, ClaimedDelivery]:
     """Return the deliveries of the control events by event primary key, without those known to fail."""
-    rows = Delivery.objects.using(alias).filter(endpoint_id=delivery.endpoint_id)
+    rows = Delivery.objects.filter(endpoint_id=delivery.endpoint_id)
     columns = rows.values_list("pk", "event_id", "created_at", "occurred_at", "last_error")
     later = columns.filter(event_id__gt=delivery.event_id)
     found = [*later.order_by("-event_id")[:MAX_NEWEST], *later.order_by("event_id")[:MAX_FOLLOWING]]

@@ -136,8 +136,8 @@ class FanOutResult:
         self.now = other.now or self.now
 
 
-def fan_out_batch(alias: str, outbox_alias: str, claim: ClaimFunction | None = None) -> FanOutResult:
-    """Fan out the next batch of one outbox database into the delivery database `alias`.
+def fan_out_batch(delivery_alias: str, outbox_alias: str, claim: ClaimFunction | None = None) -> FanOutResult:
+    """Fan out the next batch of one outbox database into the delivery database `delivery_alias`.
 
     If the batch fails, its entries are retried individually. An entry is quarantined after three failures
     that it caused itself, so outages and crashes do not count. If `claim` is passed, the deliveries of a
@@ -145,29 +145,38 @@ def fan_out_batch(alias: str, outbox_alias: str, claim: ClaimFunction | None = N
     """
     try:
         batch = _run_batch(
-            alias, outbox_alias, after=get_scheduler_state().outbox_cursors.get(outbox_alias), claim=claim
+            delivery_alias,
+            outbox_alias,
+            after=get_scheduler_state().outbox_cursors.get(outbox_alias),
+            claim=claim,
         )
     except Exception as error:  # An error in one entry must not block the others.
-        batch = _fan_out_individually(alias, outbox_alias, error)
+        batch = _fan_out_individually(delivery_alias, outbox_alias, error)
     if batch.has_lock:
         get_scheduler_state().outbox_cursors[outbox_alias] = batch.after
     return batch
 
 
-def fan_out_operational(alias: str) -> FanOutResult:
+def fan_out_operational(delivery_alias: str) -> FanOutResult:
     """Fan out the next batch of operational events, and charge the storage to the receiving owners.
 
     This also applies the deferred polls, which a poll reports together with operational events.
     """
     counts: Counter[int] = Counter()
     batch = run_transaction(
-        alias, lambda tx: _fan_out_operational(tx, counts), batched=True, durable=False, skip_locked=True
+        delivery_alias,
+        lambda tx: _fan_out_operational(tx, counts),
+        batched=True,
+        durable=False,
+        skip_locked=True,
     )
     if counts and batch.now:
         # This is a separate transaction, so that no state rows stay locked while it waits for a quota row.
         now = batch.now
-        run_transaction(alias, lambda tx: charge_deliveries(tx, counts, now), durable=False, skip_locked=True)
-    batch.endpoint_ids |= apply_deferred_polls(alias)
+        run_transaction(
+            delivery_alias, lambda tx: charge_deliveries(tx, counts, now), durable=False, skip_locked=True
+        )
+    batch.endpoint_ids |= apply_deferred_polls(delivery_alias)
     return batch
 
 
@@ -216,7 +225,7 @@ def _fan_out_operational(tx: Tx, delivery_counts: Counter[int]) -> FanOutResult:
     return batch
 
 
-def _fan_out_individually(alias: str, outbox_alias: str, error: Exception) -> FanOutResult:
+def _fan_out_individually(delivery_alias: str, outbox_alias: str, error: Exception) -> FanOutResult:
     close_if_broken(outbox_alias, error)  # The error may have come from the outbox connection.
     with open_cursor(outbox_alias) as outbox:
         selection = select_entries(
@@ -231,37 +240,39 @@ def _fan_out_individually(alias: str, outbox_alias: str, error: Exception) -> Fa
     get_scheduler_state().outbox_cursors[outbox_alias] = selection.after
     result = FanOutResult(has_more=selection.has_more, after=selection.after)
     errors = collect_errors(
-        selection.entries, lambda entry: _fan_out_entry(alias, outbox_alias, entry, result)
+        selection.entries, lambda entry: _fan_out_entry(delivery_alias, outbox_alias, entry, result)
     )
-    record_errors(outbox_alias, errors, lambda entry: _fan_out_control_event(alias, outbox_alias, entry))
+    record_errors(
+        outbox_alias, errors, lambda entry: _fan_out_control_event(delivery_alias, outbox_alias, entry)
+    )
     return result
 
 
-def _fan_out_entry(alias: str, outbox_alias: str, entry: Entry, result: FanOutResult) -> bool:
+def _fan_out_entry(delivery_alias: str, outbox_alias: str, entry: Entry, result: FanOutResult) -> bool:
     """Fan out one entry completely, to preserve the order. Return False if another worker holds the lock."""
     if entry.tenant_id in result.postponed:  # The entry must not overtake the tenant's earlier entries.
         return True
     while True:
-        single = _run_batch(alias, outbox_alias, only_entry_id=entry.id)
+        single = _run_batch(delivery_alias, outbox_alias, only_entry_id=entry.id)
         result.add(single)
         if not single.has_more:
             return single.has_lock
 
 
-def _fan_out_control_event(alias: str, outbox_alias: str, entry: Entry) -> bool:
+def _fan_out_control_event(delivery_alias: str, outbox_alias: str, entry: Entry) -> bool:
     """Return whether a minimal test event of the entry's tenant can be fanned out. See `fan_out.errors`."""
 
     def attempt(tx: Tx, control: Entry) -> None:
         items, _, _ = _classify_entries(
             tx, outbox_alias, [control], _look_up_partners(tx, outbox_alias, [control])
         )
-        _match_and_write(tx, outbox_alias, items, transactions.db_now(alias))
+        _match_and_write(tx, outbox_alias, items, transactions.db_now(delivery_alias))
 
-    return try_control_event(alias, entry, attempt)
+    return try_control_event(delivery_alias, entry, attempt)
 
 
 def _run_batch(
-    alias: str,
+    delivery_alias: str,
     outbox_alias: str,
     *,
     only_entry_id: int | None = None,
@@ -273,14 +284,14 @@ def _run_batch(
     # delivery database, where the entries then become pending again. With a separate outbox database, the
     # deliveries must be on disk before the outbox marks their entries as dispatched.
     batch = run_transaction(
-        alias,
+        delivery_alias,
         lambda tx: _fan_out(tx, outbox_alias, only_entry_id, claim, after=after),
-        durable=alias != outbox_alias,
+        durable=delivery_alias != outbox_alias,
         skip_locked=True,
         batched=True,
     )
     try:
-        _finish_batch(alias, outbox_alias, batch, started_ns)
+        _finish_batch(delivery_alias, outbox_alias, batch, started_ns)
     except Exception as error:
         if batch.lease is None:
             raise
@@ -291,13 +302,13 @@ def _run_batch(
     return batch
 
 
-def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns: int) -> None:
+def _finish_batch(delivery_alias: str, outbox_alias: str, batch: FanOutResult, started_ns: int) -> None:
     """Update the outbox after a batch has committed.
 
     After a crash at this point, the entries of a separate outbox are read again, and their events are
     recognized.
     """
-    if batch.dispatched and batch.now and alias != outbox_alias:
+    if batch.dispatched and batch.now and delivery_alias != outbox_alias:
         now = batch.now
         _update_entries(
             outbox_alias, batch, lambda tx: mark_dispatched(tx, batch.dispatched, now, batch.cancelled_ids)

@@ -137,15 +137,15 @@ def read_entries(tx: Tx, entry_ids: Collection[int], *, same_database: bool = Fa
     return [Entry(*row) for row in tx.fetchall()]
 
 
-def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
+def has_pending_entries(outbox_alias: str, skip: Collection[str | None] = ()) -> bool:
     """Return whether any committed entry is pending, ignoring the tenants in `skip`."""
     bookmarks = get_scheduler_state().bookmarks
-    if not skip and bookmarks.get(alias):
-        with open_prepared_cursor(alias) as tx:
+    if not skip and bookmarks.get(outbox_alias):
+        with open_prepared_cursor(outbox_alias) as tx:
             # A whole batch is read, because the bookmark advances only if no entry is left out.
             if (rows := bookmarks.read_pending(tx, "id", FAN_OUT_BATCH_SIZE + 1)) is not None:
                 return bool(rows)
-    with open_cursor(alias) as tx:
+    with open_cursor(outbox_alias) as tx:
         if skip:
             return bool(_count_by_tenant(tx, FAN_OUT_BATCH_SIZE, "", 1, skip=skip))
         tx.execute(f"SELECT {_HAS_PENDING.format(table=tx.dialect.pending_outbox_sql)}")
@@ -153,14 +153,14 @@ def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
         return bool(has_pending)
 
 
-def has_late_entries(alias: str, recorded_before: datetime) -> bool:
+def has_late_entries(delivery_alias: str, recorded_before: datetime) -> bool:
     """Return whether a pending entry was recorded before a time.
 
     Among the dead rows that a bookmark skips, the query would be slow, so every entry then counts as late.
     """
-    if get_scheduler_state().bookmarks.get(alias):
+    if get_scheduler_state().bookmarks.get(delivery_alias):
         return True
-    with open_cursor(alias) as tx:
+    with open_cursor(delivery_alias) as tx:
         tx.execute(
             f"""
             SELECT 1
@@ -400,17 +400,17 @@ _FIND_FIRST_ENTRY_TIME = f"""
 _FIND_FIRST_QUARANTINED_ID = "SELECT min(id) FROM webhooks_app_outboxentry WHERE set_aside_at IS NOT NULL"
 
 
-def get_oldest_pending_time(alias: str) -> datetime | None:
+def get_oldest_pending_time(outbox_alias: str) -> datetime | None:
     """Return when the oldest pending entry was recorded.
 
     The query reads one entry per tenant. On MySQL, it scans the index of pending entries.
     """
-    return inspect_outbox(alias)[0]
+    return inspect_outbox(outbox_alias)[0]
 
 
-def inspect_outbox(alias: str) -> tuple[datetime | None, bool]:
+def inspect_outbox(outbox_alias: str) -> tuple[datetime | None, bool]:
     """Return the result of `get_oldest_pending_time()`, and whether any entry is quarantined."""
-    with open_cursor(alias) as tx:
+    with open_cursor(outbox_alias) as tx:
         oldest = _FIND_OLDEST_TIME if tx.dialect.supports_recursive_scans else _FIND_FIRST_ENTRY_TIME
         tx.execute(f"SELECT ({oldest}), ({_FIND_FIRST_QUARANTINED_ID})")
         recorded_at, quarantined_id = tx.fetchone()

@@ -83,19 +83,19 @@ def record_errors(
             record_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
 
 
-def try_control_event(alias: str, entry: Entry, fan_out: Callable[[Tx, Entry], None]) -> bool:
+def try_control_event(delivery_alias: str, entry: Entry, fan_out: Callable[[Tx, Entry], None]) -> bool:
     """Return whether a control event, a minimal event of the same tenant, can be fanned out.
 
     The transaction is always rolled back.
     """
-    now = transactions.db_now(alias)
+    now = transactions.db_now(delivery_alias)
 
     def work(tx: Tx) -> None:
         fan_out(tx, _build_control_entry(entry, str(now)))
         raise _RollBackControlEvent
 
     try:
-        run_transaction(alias, work)
+        run_transaction(delivery_alias, work)
     except _RollBackControlEvent:
         return True
     except Exception as error:  # The error does not depend on the entry's content.

@@ -331,7 +331,9 @@ _TYPES = get_column_types(
 )
 
 
-def _build_event_row(alias: str, event: PlannedEvent, fanned_out_at: datetime | None) -> tuple[Any, ...]:
+def _build_event_row(
+    outbox_alias: str, event: PlannedEvent, fanned_out_at: datetime | None
+) -> tuple[Any, ...]:
     entry = event.item.entry
     if entry is None:
         raise ValueError("Fan-out creates Event rows only for outbox entries.")
@@ -350,7 +352,7 @@ def _build_event_row(alias: str, event: PlannedEvent, fanned_out_at: datetime | 
         entry.occurred_at,  # occurred_at
         entry.recorded_at,  # recorded_at
         entry.expires_at,  # expires_at
-        alias,  # outbox_alias
+        outbox_alias,  # outbox_alias
         entry.id,  # outbox_id
         fanned_out_at,  # fanned_out_at
         event.cursor,  # fan_out_cursor

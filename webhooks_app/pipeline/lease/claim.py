@@ -264,7 +264,7 @@ def _build_snapshot(
 
 
 def claim_deliveries(
-    alias: str,
+    delivery_alias: str,
     capacity: Capacity,
     now: datetime,
     endpoint_ids: Collection[int] | None = None,
@@ -276,7 +276,7 @@ def claim_deliveries(
     """Claim the due deliveries of at most `max_endpoints` endpoints whose poll time has come.
 
     Args:
-        alias: the delivery database.
+        delivery_alias: the delivery database.
         capacity: the free request slots of this process.
         endpoint_ids: poll these endpoints instead, regardless of their poll times.
         since: a lower bound for the poll times.
@@ -293,7 +293,7 @@ def claim_deliveries(
 
     # If a database crash loses the claim, the deliveries are only sent again. `skip_locked` limits the wait
     # for the rows in `wait_for`: they are skipped after a short lock timeout.
-    return run_transaction(alias, work, durable=False, skip_locked=bool(wait_for), batched=True)
+    return run_transaction(delivery_alias, work, durable=False, skip_locked=bool(wait_for), batched=True)
 
 
 def claim_due(

@@ -42,13 +42,14 @@ class PulledMessage:
     lease_id: str = ""
 
 
-def build_messages(alias: str, lease: Lease) -> list[PulledMessage]:
+def build_messages(lease: Lease) -> list[PulledMessage]:
     """Return the lease's messages. Deliveries that fail are recorded, and those left over are released."""
+    alias = current().DATABASE
     if not lease.groups:
         return []
     try:
         configs = load_configs(alias, lease.endpoints.keys())
-        messages, results = _sign_deliveries(alias, lease, configs[lease.deliveries[0].endpoint_id])
+        messages, results = _sign_deliveries(lease, configs[lease.deliveries[0].endpoint_id])
         mark_unrenderable(alias, lease, results, configs)
     except Exception:
         release_lease(alias, lease)  # A timeout would count against the consumer.
@@ -59,9 +60,7 @@ def build_messages(alias: str, lease: Lease) -> list[PulledMessage]:
     return messages
 
 
-def _sign_deliveries(
-    alias: str, lease: Lease, config: EndpointConfig
-) -> tuple[list[PulledMessage], list[SendResult]]:
+def _sign_deliveries(lease: Lease, config: EndpointConfig) -> tuple[list[PulledMessage], list[SendResult]]:
     """Return the messages, and the results of the deliveries that are not offered."""
     config, failure = _resolve_secrets(lease, config)
     messages: list[PulledMessage] = []
@@ -69,7 +68,7 @@ def _sign_deliveries(
     blocked_lanes: set[str | None] = set()
     # The name of an ordering group contains values that the endpoint's format may leave out.
     group_numbers: dict[str, int] = {}
-    payloads = _iter_payloads(alias, lease)
+    payloads = _iter_payloads(lease)
     size = 0
     for delivery in lease.deliveries:
         is_full = size > MAX_RESPONSE_BYTES
@@ -91,13 +90,13 @@ def _sign_deliveries(
     return messages, results
 
 
-def _iter_payloads(alias: str, lease: Lease) -> Iterator[Payload | None]:
+def _iter_payloads(lease: Lease) -> Iterator[Payload | None]:
     """Yield the payload of each delivery, with a limited number of bodies in memory."""
     event_ids = [delivery.event_id for delivery in lease.deliveries]
     chunk_size = max(1, MAX_READ_BYTES // current().MAX_BODY_BYTES)
     for start in range(0, len(event_ids), chunk_size):
         chunk = event_ids[start : start + chunk_size]
-        yield from map(read_payloads(alias, chunk).get, chunk)
+        yield from map(read_payloads(current().DATABASE, chunk).get, chunk)
 
 
 def _resolve_secrets(lease: Lease, config: EndpointConfig) -> tuple[EndpointConfig, AttemptResult | None]:

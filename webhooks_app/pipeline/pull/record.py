@@ -136,7 +136,7 @@ def _evaluate_offers(
     `shared_tokens` are those of the offers in which several deliveries have timed out.
     """
     payloads = _read_event_names(tx, {row.delivery.event_id for row in rows})
-    digests = _compute_digests(tx.alias, endpoint, rows) if current().EVIDENCE else {}
+    digests = _compute_digests(endpoint, rows) if current().EVIDENCE else {}
     offers: dict[tuple[UUID | None, float | None, float | None], list[LeasedRow]] = {}
     for row in rows:
         offers.setdefault((row.token, row.offered_at, row.until), []).append(row)
@@ -176,8 +176,9 @@ def _read_event_names(tx: Tx, event_ids: Collection[int]) -> dict[int, Payload]:
     return {key: Payload(public_id, event_type, None) for key, public_id, event_type in rows}
 
 
-def _compute_digests(alias: str, endpoint: EndpointSnapshot, rows: Sequence[LeasedRow]) -> dict[int, bytes]:
+def _compute_digests(endpoint: EndpointSnapshot, rows: Sequence[LeasedRow]) -> dict[int, bytes]:
     """Render the bodies again for the evidence, because an offer stores nothing but its lease."""
+    alias = current().DATABASE
     config = load_configs(alias, [endpoint.endpoint_id])[endpoint.endpoint_id]
     payloads = read_payloads(alias, {row.delivery.event_id for row in rows})
     digests = {}

@@ -56,14 +56,14 @@ class Outage:
     errors: Counter[str]
 
 
-def select_customer_endpoints(alias: str) -> QuerySet[Endpoint]:
+def select_customer_endpoints() -> QuerySet[Endpoint]:
     """Return the endpoints of tenants and partners to which workers send requests."""
-    return Endpoint.objects.using(alias).exclude(tenant_id=None, partner_id=None).exclude(kind=PULL)
+    return Endpoint.objects.exclude(tenant_id=None, partner_id=None).exclude(kind=PULL)
 
 
-def select_witnesses(alias: str) -> QuerySet[Endpoint]:
+def select_witnesses() -> QuerySet[Endpoint]:
     """Return the customers' endpoints that can show an outage, because they are in use and have worked."""
-    rows = select_customer_endpoints(alias).exclude(state__last_success_at=None, state__tested_at=None)
+    rows = select_customer_endpoints().exclude(state__last_success_at=None, state__tested_at=None)
     return rows.filter(state__enabled=True, deleted_at=None, environment=Endpoint.Environment.LIVE)
 
 
@@ -72,7 +72,7 @@ def count_customers(endpoints: QuerySet[Endpoint]) -> int:
     return endpoints.order_by().values("tenant_id", "partner_id").distinct().count()
 
 
-def find_last_response(alias: str) -> datetime | None:
+def find_last_response() -> datetime | None:
     """Return when a customer's host last responded to a worker, with any status.
 
     Tests and resends use a web process's network. The first test stands in if no worker ever had a response.
@@ -80,7 +80,7 @@ def find_last_response(alias: str) -> datetime | None:
     resends = _select_entries("delivery.resent").filter(
         created_at__gte=OuterRef("state__last_success_at"), details__error=""
     )
-    endpoints = select_customer_endpoints(alias)
+    endpoints = select_customer_endpoints()
     latest = endpoints.filter(state__last_success_at__isnull=False).order_by("-state__last_success_at")
     rows = latest.values_list("state__last_success_at", Exists(resends))[:_MAX_READ_SUCCESSES]
     successes = [succeeded_at for succeeded_at, is_resend in rows if not is_resend]
@@ -88,16 +88,16 @@ def find_last_response(alias: str) -> datetime | None:
         test=Min("state__tested_at"),
         error=Max("state__last_failure_at", filter=Q(state__last_error__in=RESPONSE_ERRORS)),
     )
-    responses = [*successes, times["error"], *read_marks(alias, RESPONSE_MARK).values()]
+    responses = [*successes, times["error"], *read_marks(RESPONSE_MARK).values()]
     return max(filter(None, responses), default=times["test"])
 
 
-def find_outage(alias: str) -> Outage | None:
+def find_outage() -> Outage | None:
     """Return the evidence if the network is down now, however briefly."""
-    responded_at = find_last_response(alias)
+    responded_at = find_last_response()
     if responded_at is None:
         return None
-    recent, gradual = _list_silent(alias, responded_at)
+    recent, gradual = _list_silent(responded_at)
     customers = set()
     hosts = set()
     starts = []
@@ -124,33 +124,33 @@ class _SilentEndpoint(NamedTuple):
     stopped_at: datetime
 
 
-def _list_silent(alias: str, responded_at: datetime) -> tuple[list[_SilentEndpoint], list[_SilentEndpoint]]:
+def _list_silent(responded_at: datetime) -> tuple[list[_SilentEndpoint], list[_SilentEndpoint]]:
     """Return the endpoints that worked until the network failed, and have been tried in vain since.
 
     The second list adds those of a gradual start. It is empty if they are too few to count.
     """
     onset = responded_at - MAX_ONSET_SPREAD
     has_stopped = Q(stopped_at__gt=onset)
-    recent = _read_silent(alias, responded_at, has_stopped)
+    recent = _read_silent(responded_at, has_stopped)
     if not any(endpoint.worked_at > onset for endpoint in recent):
         return recent, []
     # A host that responded last has stopped too. If its response ended an outage, the network returned only
     # briefly, and the endpoints that failed in that outage may have had no chance to respond.
-    period = load_period(alias)
+    period = load_period()
     if period and period.until >= onset:
         has_stopped |= Q(state__failing_from__gte=period.since)
-        recent = _read_silent(alias, responded_at, has_stopped)
+        recent = _read_silent(responded_at, has_stopped)
     has_stopped_earlier = Q(stopped_at__gt=responded_at - MAX_GRADUAL_SPREAD) & ~has_stopped
-    gradual = recent + _read_silent(alias, responded_at, has_stopped_earlier)
+    gradual = recent + _read_silent(responded_at, has_stopped_earlier)
     stopped_count = len({(endpoint.tenant_id, endpoint.partner_id) for endpoint in gradual})
-    return recent, gradual if is_widespread(stopped_count, count_customers(select_witnesses(alias))) else []
+    return recent, gradual if is_widespread(stopped_count, count_customers(select_witnesses())) else []
 
 
-def _read_silent(alias: str, responded_at: datetime, has_stopped: Q) -> list[_SilentEndpoint]:
+def _read_silent(responded_at: datetime, has_stopped: Q) -> list[_SilentEndpoint]:
     is_silent = Q(state__last_error__in=NO_RESPONSE_ERRORS, state__last_failure_at__gt=responded_at)
-    if has_proxy_failed_since(alias, responded_at):
+    if has_proxy_failed_since(responded_at):
         is_silent |= Q(state__blocked_at__isnull=False)
-    rows = select_witnesses(alias).annotate(
+    rows = select_witnesses().annotate(
         error=F("state__last_error"),
         failed_at=F("state__last_failure_at"),
         worked_at=Coalesce("state__last_success_at", "state__tested_at"),
@@ -169,22 +169,22 @@ def _select_entries(action: str) -> QuerySet[AuditEntry]:
     return AuditEntry.objects.filter(target_type="webhook", target_id=OuterRef("public_id"), action=action)
 
 
-def has_proxy_failed_since(alias: str, since: datetime) -> bool:
+def has_proxy_failed_since(since: datetime) -> bool:
     """Return whether the proxy has prevented a request after this time."""
-    return read_marks(alias, PROXY_MARK).get(PROXY_MARK, since) > since
+    return read_marks(PROXY_MARK).get(PROXY_MARK, since) > since
 
 
-def load_period(alias: str) -> OutagePeriod | None:
+def load_period() -> OutagePeriod | None:
     """Return the period of the latest recorded outage."""
-    marks = read_marks(alias, SINCE_MARK, UNTIL_MARK)
+    marks = read_marks(SINCE_MARK, UNTIL_MARK)
     return OutagePeriod(marks[SINCE_MARK], marks[UNTIL_MARK]) if marks else None
 
 
-def is_unsettled(alias: str) -> bool:
+def is_unsettled() -> bool:
     """Return whether a recorded outage lasts, or has not been removed from all endpoints' failures yet."""
-    return PipelineLock.objects.using(alias).filter(name=PROGRESS_LOCK).exclude(value=SETTLED).exists()
+    return PipelineLock.objects.filter(name=PROGRESS_LOCK).exclude(value=SETTLED).exists()
 
 
-def are_failures_excused(alias: str) -> bool:
+def are_failures_excused() -> bool:
     """Return whether an outage postpones everything that treats failures as the receivers' fault."""
-    return is_unsettled(alias) or find_outage(alias) is not None
+    return is_unsettled() or find_outage() is not None

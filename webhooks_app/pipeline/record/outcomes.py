@@ -196,8 +196,8 @@ _BREAKER_CHANGE_KINDS = {CLOSED: "webhook.breaker_closed", OPEN: "webhook.breake
 class OutageCheck:
     """Whether an outage of the sender's network excuses a failure. Each query runs at most once."""
 
-    def __init__(self, alias: str) -> None:
-        self._alias = alias
+    def __init__(self, delivery_alias: str) -> None:
+        self._delivery_alias = delivery_alias
 
     def excuses(self, error: str) -> bool:
         """Return whether a failure with this error must not disable its endpoint."""
@@ -206,11 +206,11 @@ class OutageCheck:
 
     @cached_property
     def _is_unsettled(self) -> bool:
-        return is_unsettled(self._alias)
+        return is_unsettled()
 
     @cached_property
     def _are_failures_excused(self) -> bool:
-        return are_failures_excused(self._alias)
+        return are_failures_excused()
 
 
 def apply_outcomes(

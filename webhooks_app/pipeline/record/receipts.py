@@ -38,10 +38,10 @@ def apply_receipt(
         is_recorded: the receipt was stored earlier, and its attempt has just been recorded. That attempt may
             have finished the delivery.
     """
-    delivery = Delivery.objects.using(tx.alias).get(pk=receipt.delivery_id)
+    delivery = Delivery.objects.get(pk=receipt.delivery_id)
     effect: Effect = "waits"
     if delivery.lease_token is None:
-        attempts = Attempt.objects.using(tx.alias).filter(delivery=delivery)
+        attempts = Attempt.objects.filter(delivery=delivery)
         digests = {bytes(each) for each in attempts.values_list("body_sha256", flat=True) if each is not None}
         # An attempt that got a 2xx response has the error `receipt_missing` until its receipt arrives.
         accepted = attempts.filter(error__in=(MISSING, "")).order_by("-number").first()
@@ -73,9 +73,7 @@ def apply_stored_receipts(
     """
     delivery_ids = [each.delivery.id for each in _filter_needing_receipts(evaluated)]
     failed = list[FailedDelivery]()
-    for receipt in (
-        Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
-    ):
+    for receipt in Receipt.objects.filter(delivery_id__in=delivery_ids) if delivery_ids else ():
         if apply_receipt(tx, receipt, now, failed=failed, is_recorded=True) != "waits":
             tx.execute(
                 "DELETE FROM webhooks_app_receipt WHERE delivery_id = %(id)s", {"id": receipt.delivery_id}
@@ -111,8 +109,8 @@ def _finish_delivery(
 ) -> None:
     """Mark the delivery as delivered or, if `failed` is a list, as failed with a mismatched receipt."""
     delivery = cast(Delivery, attempt.delivery)
-    rows = Delivery.objects.using(tx.alias).filter(pk=delivery.pk)
-    state = EndpointState.objects.using(tx.alias).filter(pk=delivery.endpoint_id)
+    rows = Delivery.objects.filter(pk=delivery.pk)
+    state = EndpointState.objects.filter(pk=delivery.endpoint_id)
     values: dict[str, Any] = {"status": Attempt.Status.SUCCEEDED, "error": "", "next_attempt_at": None}
     if failed is None:
         result = {
@@ -134,7 +132,7 @@ def _finish_delivery(
         count_finished_without_request(tx, failed[-1:])
         write_failure_events(tx, failed[-1:], now)
     rows.update(due_at=None, finished_at=now, **result)
-    Attempt.objects.using(tx.alias).filter(pk=attempt.pk).update(**values)
+    Attempt.objects.filter(pk=attempt.pk).update(**values)
     if delivery.attempts > 1:
         stop_awaiting_receipts(tx, [delivery.pk], status="failed")
     append_receipt(tx, attempt, receipt, now)

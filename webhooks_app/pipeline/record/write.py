@@ -43,8 +43,10 @@ class LeaseResults(NamedTuple):
     unsent: list[SendResult]
 
 
-def record_results(alias: str, results_by_lease: Mapping[Lease, Sequence[SendResult]]) -> list[Recorded]:
-    """Record the results of one or more leases in the delivery database `alias`, in the given order.
+def record_results(
+    delivery_alias: str, results_by_lease: Mapping[Lease, Sequence[SendResult]]
+) -> list[Recorded]:
+    """Record the results of one or more leases in the delivery database `delivery_alias`, in the given order.
 
     Deliveries that were not attempted are released without using an attempt. Deliveries that another worker
     has claimed since are omitted from the return value, which has one item for each lease.
@@ -52,7 +54,7 @@ def record_results(alias: str, results_by_lease: Mapping[Lease, Sequence[SendRes
     leases = [_evaluate_results(lease, results) for lease, results in results_by_lease.items()]
     endpoint_ids = {each.delivery.endpoint_id for results in results_by_lease.values() for each in results}
     reports = run_transaction(
-        alias, lambda tx: write_results(tx, leases, endpoint_ids), skip_locked=True, batched=True
+        delivery_alias, lambda tx: write_results(tx, leases, endpoint_ids), skip_locked=True, batched=True
     )
     # Update the leases only after the commit, because a probe is not recorded if the transaction rolls back.
     for recorded in reports:
@@ -60,12 +62,12 @@ def record_results(alias: str, results_by_lease: Mapping[Lease, Sequence[SendRes
     return reports
 
 
-def release_lease(alias: str, lease: Lease) -> None:
+def release_lease(delivery_alias: str, lease: Lease) -> None:
     """Release a whole lease that could not be sent. Its deliveries become due again after a short delay."""
     unsent = [
         SendResult(delivery, None, None, lease.claimed_at) for delivery in (*lease.deliveries, *lease.lost)
     ]
-    record_results(alias, {lease: unsent})
+    record_results(delivery_alias, {lease: unsent})
 
 
 def _evaluate_results(lease: Lease, results: Sequence[SendResult]) -> LeaseResults:

@@ -167,7 +167,7 @@ def _get_public_event_ids(keys: Collection[int]) -> dict[int, str]:
 def _get_public_ids(model: type[Endpoint] | type[Event], keys: Collection[int]) -> dict[int, str]:
     """Return public IDs by primary key. If the database is unavailable, use the primary keys as IDs."""
     try:
-        rows = model._default_manager.using(current().DATABASE).filter(pk__in=keys)
+        rows = model._default_manager.filter(pk__in=keys)
         return dict(rows.values_list("pk", "public_id"))
     except DatabaseError, InterfaceError:
         return {key: str(key) for key in keys}

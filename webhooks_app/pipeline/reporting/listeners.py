@@ -174,25 +174,25 @@ def store_calls(tx: Tx, events: Sequence[PlannedEvent], now: datetime) -> bool:
         if names := [listener.name for listener in _listeners if listener.matches(entry.type)]:
             endpoint_count = len(event.endpoint_ids)
             if event.item.key is not None:  # Earlier batches have created some of the deliveries.
-                endpoint_count += Delivery.objects.using(tx.alias).filter(event_id=event.item.key).count()
+                endpoint_count += Delivery.objects.filter(event_id=event.item.key).count()
             rows += [(name, entry.event_id, endpoint_count, now) for name in names]
     if rows:
         tx.insert("webhooks_app_listenercall", _COLUMN_TYPES, rows)
     return bool(rows)
 
 
-def has_waiting_calls(alias: str) -> bool:
+def has_waiting_calls() -> bool:
     """Return whether calls are waiting for this process's listeners."""
     names = list_listener_names()
-    return bool(names) and ListenerCall.objects.using(alias).filter(listener__in=names).exists()
+    return bool(names) and ListenerCall.objects.filter(listener__in=names).exists()
 
 
-def take_calls(alias: str, stopping: Callable[[], bool] = lambda: False) -> Iterator[Call]:
+def take_calls(delivery_alias: str, stopping: Callable[[], bool] = lambda: False) -> Iterator[Call]:
     """Remove and yield the calls of this process's listeners one at a time, oldest first."""
     after = 0
     scanned_count = 0
     while _listeners and not stopping():
-        key, calls = run_transaction(alias, partial(_take_call, after=after), batched=True)
+        key, calls = run_transaction(delivery_alias, partial(_take_call, after=after), batched=True)
         if key is None and not after:
             return
         scanned_count += 1
@@ -229,8 +229,8 @@ def _build_event(event_id: str, endpoint_count: int, row: Sequence[Any]) -> Fann
     )
 
 
-def discard_calls(alias: str, event_ids: Sequence[str]) -> None:
+def discard_calls(delivery_alias: str, event_ids: Sequence[str]) -> None:
     """Delete and log the calls that are still waiting when their events are pruned."""
-    count, _ = ListenerCall.objects.using(alias).filter(event_id__in=event_ids).delete()
+    count, _ = ListenerCall.objects.filter(event_id__in=event_ids).delete()
     if count:
         logger.error("notifier_handoff_failed: %d calls waited until their events were pruned", count)

@@ -276,23 +276,23 @@ def _read_reported_endpoints(tx: Tx, keys: Collection[int]) -> dict[int, _Report
     }
 
 
-def filter_unresolved_events(alias: str) -> QuerySet[Event]:
+def filter_unresolved_events() -> QuerySet[Event]:
     """Return the operational events that wait for `resolve_partners()`."""
-    return Event.objects.using(alias).filter(fanned_out_at=None, fan_out_cursor=PARTNER_UNKNOWN)
+    return Event.objects.filter(fanned_out_at=None, fan_out_cursor=PARTNER_UNKNOWN)
 
 
-def resolve_partners(alias: str) -> None:
+def resolve_partners() -> None:
     """Add the partner to operational events that were written while the partner lookup was failing.
 
     Such an event is written without its partner, so that the change it reports can still be committed.
     Fan-out skips the event until this function has added the partner.
     """
-    events = filter_unresolved_events(alias)
-    endpoints = Endpoint.objects.using(alias).filter(pk__in=events.values("about_endpoint_id"))
+    events = filter_unresolved_events()
+    endpoints = Endpoint.objects.filter(pk__in=events.values("about_endpoint_id"))
     tenants = {
         endpoint_id: str(tenant_id) for endpoint_id, tenant_id in endpoints.values_list("pk", "tenant_id")
     }
-    with open_cursor(alias) as tx:
+    with open_cursor() as tx:
         partners = look_up_partners(
             tx, set(tenants.values()), get_scheduler_state().backoffs.operational_events
         )

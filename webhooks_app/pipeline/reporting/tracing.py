@@ -138,7 +138,7 @@ def trace_failures(
 def _read_origins(event_keys: Collection[int]) -> dict[int, Payload]:
     """Return the events without their bodies. A replay copy has the trace context of its original."""
     original = Event.objects.filter(pk=OuterRef("replay_of")).values("public_id")
-    events = Event.objects.using(current().DATABASE).filter(pk__in=event_keys)
+    events = Event.objects.filter(pk__in=event_keys)
     rows = events.values_list("pk", "type", "tenant_id", Coalesce(Subquery(original), "public_id"))
     origins = {
         key: Payload(event_id, event_type, None, tenant_id=tenant_id)

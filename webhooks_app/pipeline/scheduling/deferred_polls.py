@@ -22,12 +22,14 @@ _TAKE_POLLS: Final = """
 """
 
 
-def apply_deferred_polls(alias: str) -> set[int]:
+def apply_deferred_polls(delivery_alias: str) -> set[int]:
     """Apply the deferred polls of the endpoints that are no longer locked, and return the endpoint IDs."""
-    endpoint_ids = [endpoint_id for (endpoint_id,) in fetch_rows(alias, _READ_ENDPOINT_IDS)]
+    endpoint_ids = [endpoint_id for (endpoint_id,) in fetch_rows(delivery_alias, _READ_ENDPOINT_IDS)]
     if not endpoint_ids:
         return set()
-    applied_ids = run_transaction(alias, lambda tx: _apply(tx, endpoint_ids), durable=False, batched=True)
+    applied_ids = run_transaction(
+        delivery_alias, lambda tx: _apply(tx, endpoint_ids), durable=False, batched=True
+    )
     get_scheduler_state().locked_endpoint_ids -= applied_ids
     return applied_ids
 

@@ -198,14 +198,14 @@ class InFlight:
             waits_from = min(waits_from, last_recorded_at)
         return max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
 
-    def record(self, alias: str) -> Recorded:
+    def record(self, delivery_alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.
 
         Raises:
             ResultsNotRecordedError: the state rows of some endpoints are locked, so their results were kept
                 for a retry. The results of the remaining endpoints were recorded.
         """
-        (recorded,) = record_leases(alias, [self])
+        (recorded,) = record_leases(delivery_alias, [self])
         return recorded
 
     def take_results(self) -> list[SendResult]:
@@ -221,7 +221,7 @@ class InFlight:
             self._results = [*results, *self._results]
             self.first_result_at = self.first_result_at or time.monotonic()
 
-    def record_individually(self, alias: str) -> None:
+    def record_individually(self, delivery_alias: str) -> None:
         """Record each result in its own transaction, after the database has rejected them as a batch.
 
         One invalid result then cannot block the remaining results. If the database also rejects a single
@@ -236,7 +236,7 @@ class InFlight:
         try:
             while results:
                 try:
-                    self._record_one(results[0], alias)
+                    self._record_one(results[0], delivery_alias)
                 except OperationalError, InterfaceError, ResultsNotRecordedError:
                     raise
                 except Exception:  # The next result may be valid.
@@ -248,11 +248,11 @@ class InFlight:
         if rejected:
             raise ResultsNotRecordedError
 
-    def _record_one(self, send_result: SendResult, alias: str) -> None:
+    def _record_one(self, send_result: SendResult, delivery_alias: str) -> None:
         try:
-            (recorded,) = record_results(alias, {self.lease: [send_result]})
+            (recorded,) = record_results(delivery_alias, {self.lease: [send_result]})
         except DataError, IntegrityError:
-            (recorded,) = record_results(alias, {self.lease: [_strip_response(send_result)]})
+            (recorded,) = record_results(delivery_alias, {self.lease: [_strip_response(send_result)]})
         announce.report_recorded(recorded, self.lease.now(time.monotonic()))
         if recorded.unrecorded:
             raise ResultsNotRecordedError
@@ -272,13 +272,13 @@ def _is_awaited(lease: Lease) -> bool:
     )
 
 
-def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
+def record_leases(delivery_alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
     """Record the available results of several leases in one transaction. See `InFlight.record()`."""
     results = {each.lease: each.take_results() for each in leases}
     try:
         for in_flight in leases:
-            mark_unrenderable(alias, in_flight.lease, results[in_flight.lease], in_flight.configs)
-        reports = record_results(alias, results)
+            mark_unrenderable(delivery_alias, in_flight.lease, results[in_flight.lease], in_flight.configs)
+        reports = record_results(delivery_alias, results)
     except Exception:
         for each in leases:
             each.restore_results(results[each.lease])
@@ -301,7 +301,7 @@ def _strip_response(send_result: SendResult) -> SendResult:
 
 
 def prepare_sending(
-    alias: str, lease: Lease, cache: ConfigCache, notify: Callable[[], None] = lambda: None
+    delivery_alias: str, lease: Lease, cache: ConfigCache, notify: Callable[[], None] = lambda: None
 ) -> InFlight:
     """Load the configurations and payloads for a lease.
 
@@ -309,38 +309,40 @@ def prepare_sending(
     expires, and would then be suspected of having crashed a worker.
     """
     try:
-        configs = load_lease_configs(alias, lease, cache)
-        payloads = load_payloads(alias, lease)
+        configs = load_lease_configs(delivery_alias, lease, cache)
+        payloads = load_payloads(delivery_alias, lease)
         _correct_sizes(lease, payloads, configs)
         return InFlight(lease, configs, payloads, notify)
     except Exception:
-        release_lease(alias, lease)
+        release_lease(delivery_alias, lease)
         raise
 
 
-def load_lease_configs(alias: str, lease: Lease, cache: ConfigCache) -> dict[int, EndpointConfig]:
+def load_lease_configs(delivery_alias: str, lease: Lease, cache: ConfigCache) -> dict[int, EndpointConfig]:
     """Return the configurations of the endpoints that the lease sends to, by ID."""
     endpoints = {delivery.endpoint_id: lease.endpoints[delivery.endpoint_id] for delivery in lease.deliveries}
     versions = {
         endpoint_id: ConfigVersion(endpoint.public_id, endpoint.revision, endpoint.updated_at)
         for endpoint_id, endpoint in endpoints.items()
     }
-    return cache.load(versions, lambda missing_ids: load_configs(alias, missing_ids))
+    return cache.load(versions, lambda missing_ids: load_configs(delivery_alias, missing_ids))
 
 
-def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
+def load_payloads(delivery_alias: str, lease: Lease) -> dict[int, Payload]:
     """Return the payloads by event primary key, and charge large bodies to the shared rate limits."""
     deliveries = (*lease.deliveries, *lease.lost)
     rows, lease.payload_rows.rows = lease.payload_rows.rows, None  # The lease must not keep bodies in memory.
     payloads = (
-        read_payloads(alias, lease.event_ids)
+        read_payloads(delivery_alias, lease.event_ids)
         if rows is None
-        else build_payloads(alias, lease.event_ids, rows)
+        else build_payloads(delivery_alias, lease.event_ids, rows)
     )
     _defer_large_bodies(lease, payloads)
     sizes = {key: len(each.body or b"") for key, each in payloads.items()}
     if tokens := count_size_tokens(lease, sizes):
-        run_transaction(alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False, batched=True)
+        run_transaction(
+            delivery_alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False, batched=True
+        )
     return {**payloads, **build_ping_payloads(deliveries, lease.endpoints, lease.claimed_at)}
 
 

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from django.db import InterfaceError, OperationalError
 
+from ... import conf
 from ...db.transactions import Tx, close_if_broken, run_transaction
 from ...destinations.base import run_steps
 from ...runtime.ids import new_lease_token
@@ -50,7 +51,7 @@ class ManualResult:
     state: str
 
 
-def send_now(alias: str, delivery_id: int) -> ManualResult:
+def send_now(delivery_id: int) -> ManualResult:
     """Make one attempt of a pending or finished delivery. Call this outside a transaction.
 
     The call waits for the policy's total timeout, but at most `MAX_MANUAL_TIMEOUT_SECONDS`.
@@ -61,6 +62,7 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
         ResultsNotRecordedError, DatabaseError: the request was sent, but its result could not be recorded
             before the lease expired.
     """
+    alias = conf.current().DATABASE
     lease = run_transaction(alias, lambda tx: _claim_delivery(tx, delivery_id))
     (delivery,) = lease.deliveries
     in_flight = prepare_sending(alias, lease, ConfigCache())
@@ -68,7 +70,7 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
         in_flight.configs[delivery.endpoint_id] = config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)
     for steps in in_flight.iter_send_steps(lambda: False):
         run_steps(steps, post)
-    recorded = _record(alias, in_flight)
+    recorded = _record(in_flight)
     if recorded.has_more or recorded.has_operational_events:
         publisher.wake()
     if not recorded.attempts:
@@ -76,8 +78,9 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
     return ManualResult(UUID(int=lease.attempt_id(delivery)), str(recorded.attempts[0].outcome.state))
 
 
-def _record(alias: str, in_flight: InFlight) -> Recorded:
+def _record(in_flight: InFlight) -> Recorded:
     """Record the result, and retry until the lease expires, because the request has already been sent."""
+    alias = conf.current().DATABASE
     while True:
         try:
             return in_flight.record(alias)

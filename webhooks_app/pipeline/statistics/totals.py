@@ -74,7 +74,7 @@ _ADD = """ON CONFLICT (name, label) DO UPDATE SET count = webhooks_app_total.cou
 Totals = Counter[tuple[str, str]]
 
 
-def read_totals(alias: str) -> Totals:
+def read_totals() -> Totals:
     """Return the totals by name and label.
 
     - ATTEMPTS is labeled by error code, with "" for a success.
@@ -86,9 +86,9 @@ def read_totals(alias: str) -> Totals:
     - SWEEP_REPAIRS counts the state rows that the periodic sweep repaired, and has no label.
     - REJECTED_RECORDS counts the topic records that could not become events, and has no label.
     """
-    counts = _read_stored(alias)
+    counts = _read_stored()
     since = counts.pop(_UNTIL, 0)
-    counts.update(_count_period(alias, since=_to_datetime(since)))
+    counts.update(_count_period(since=_to_datetime(since)))
     return counts
 
 
@@ -98,34 +98,34 @@ def add_to_total(tx: Tx, name: str, count: int) -> None:
         tx.insert("webhooks_app_total", _TYPES, [(name, "", count)], suffix=_ADD)
 
 
-def are_totals_behind(alias: str, now: datetime) -> bool:
+def are_totals_behind(now: datetime) -> bool:
     """Return whether a completed minute has not been added to the totals."""
-    return _read_stored(alias)[_UNTIL] < _get_settled_time(now).timestamp()
+    return _read_stored()[_UNTIL] < _get_settled_time(now).timestamp()
 
 
 def _get_settled_time(now: datetime) -> datetime:
     return (now - SETTLE_DELAY).replace(second=0, microsecond=0)
 
 
-def update_totals(alias: str) -> bool:
+def update_totals() -> bool:
     """Add at most an hour of completed minutes to the totals, and return whether there were any."""
-    now = db_now(alias)
-    if not are_totals_behind(alias, now):
+    now = db_now()
+    if not are_totals_behind(now):
         return False
-    run_transaction(alias, partial(_add_period, until=_get_settled_time(now)), durable=False)
+    run_transaction(current().DATABASE, partial(_add_period, until=_get_settled_time(now)), durable=False)
     return True
 
 
 def _add_period(tx: Tx, until: datetime) -> None:
     if try_lock(tx, "totals") is None:
         return  # Another process is updating the totals.
-    stored_until = _read_stored(tx.alias)[_UNTIL]
+    stored_until = _read_stored()[_UNTIL]
     since = _to_datetime(stored_until)
-    first_minute = Statistic.objects.using(tx.alias).filter(at__gte=since).aggregate(at=Min("at"))["at"]
+    first_minute = Statistic.objects.filter(at__gte=since).aggregate(at=Min("at"))["at"]
     until = until if first_minute is None else min(until, first_minute + _MAX_PERIOD)
     # Another process may have added this period already.
     if since < until:
-        counts = _count_period(tx.alias, since=since, until=until)
+        counts = _count_period(since=since, until=until)
         # The upsert adds to the stored value, so pass the difference from the previous timestamp.
         counts[_UNTIL] = int(until.timestamp()) - stored_until
         tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], suffix=_ADD)
@@ -136,22 +136,22 @@ def _add_period(tx: Tx, until: datetime) -> None:
         )
 
 
-def get_combined_statistics(alias: str, since: datetime) -> QuerySet[Statistic]:
+def get_combined_statistics(since: datetime) -> QuerySet[Statistic]:
     """Return the statistics of all endpoints from `since`, using the summary rows where they exist."""
     summary_rows = Q(endpoint_id=Statistic.ALL_ENDPOINTS, at__gte=since)
-    until = max(since, _to_datetime(_read_stored(alias)[_UNTIL]))
+    until = max(since, _to_datetime(_read_stored()[_UNTIL]))
     recent_rows = Q(at__gte=until) & ~Q(endpoint_id=Statistic.ALL_ENDPOINTS)
-    return Statistic.objects.using(alias).filter(summary_rows | recent_rows)
+    return Statistic.objects.filter(summary_rows | recent_rows)
 
 
-def _read_stored(alias: str) -> Totals:
-    rows = Total.objects.using(alias).values_list("name", "label", "count")
+def _read_stored() -> Totals:
+    rows = Total.objects.values_list("name", "label", "count")
     return Counter({(name, label): count for name, label, count in rows})
 
 
-def _count_period(alias: str, *, since: datetime, until: datetime | None = None) -> Totals:
-    counts = _count_latencies(alias, since, until)
-    attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.ALL_ENDPOINTS).order_by()
+def _count_period(*, since: datetime, until: datetime | None = None) -> Totals:
+    counts = _count_latencies(since, until)
+    attempts = Statistic.objects.exclude(endpoint_id=Statistic.ALL_ENDPOINTS).order_by()
     attempts = attempts.filter(**_between("at", since, until))
     groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(
         Sum("duration_sum_ms"), **statistic_sums()
@@ -169,15 +169,15 @@ def _count_period(alias: str, *, since: datetime, until: datetime | None = None)
         failed = attempts.filter(outcome=Statistic.Outcome.FAILED).values_list("event_type")
         for event_type, total in failed.annotate(total=statistic_sums()["total"]):
             counts[DEAD_BY_CLASS, get_event_class(current().EVENT_CLASSES, event_type)] += total
-    entries = AuditEntry.objects.using(alias).filter(DISABLE_ENTRIES, **_between("created_at", since, until))
+    entries = AuditEntry.objects.filter(DISABLE_ENTRIES, **_between("created_at", since, until))
     for reason in entries.values_list("details__reason", flat=True):
         counts[DISABLES, str(reason)] += 1
     return +counts  # Unary plus drops the zero counts.
 
 
-def _count_latencies(alias: str, since: datetime, until: datetime | None) -> Totals:
+def _count_latencies(since: datetime, until: datetime | None) -> Totals:
     counts: Totals = Counter()
-    rows = Statistic.latencies.using(alias).filter(latency_count__gt=0, **_between("at", since, until))
+    rows = Statistic.latencies.filter(latency_count__gt=0, **_between("at", since, until))
     groups: Iterable[Any] = rows.values_list("event_type", "latency").annotate(
         Sum("latency_count"), Sum("latency_sum_ms")
     )

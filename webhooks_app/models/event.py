@@ -32,6 +32,7 @@ class Event(models.Model):
     """
 
     id = models.BigAutoField(primary_key=True)
+    # On PostgreSQL, the unique index also finds the start of an ID. It cannot sort IDs. See migration 0071.
     public_id = models.CharField(max_length=64, unique=True)
     type = models.CharField(max_length=128)
     tenant_id = models.CharField(max_length=128, null=True)
@@ -80,10 +81,6 @@ class Event(models.Model):
                 fields=["partner_id", "occurred_at", "id"],
                 name="webhooks_event_by_partner",
                 condition=Q(partner_id__isnull=False),
-            ),
-            # On PostgreSQL, the unique index finds the start of an ID only in the locale `C`.
-            models.Index(
-                fields=["public_id"], name="webhooks_event_id_prefix", opclasses=["varchar_pattern_ops"]
             ),
             # The next four indexes are for searches by subject or owner, such as for an order number.
             models.Index(

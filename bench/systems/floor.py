@@ -15,6 +15,7 @@ import psycopg
 import pycurl
 
 from bench.systems.signatures import SECRET
+from webhooks_app.core.compression import decode_body
 
 RECORD_SECONDS = 1.0
 TIMEOUT_SECONDS = 15
@@ -98,7 +99,7 @@ def main() -> None:
                 notifications.clear()
                 for entry_id, event_id, body, url in database.execute(_PENDING, [sent_ids], binary=True):
                     sent_ids.append(entry_id)
-                    sender.start(url, event_id, body)
+                    sender.start(url, event_id, decode_body(body))
 
 
 if __name__ == "__main__":

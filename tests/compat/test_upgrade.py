@@ -17,6 +17,7 @@ from standardwebhooks import Webhook
 
 from tests.support.databases import made
 from tests.support.net.receiver import Receiver
+from webhooks_app.core.compression import decode_body
 from webhooks_app.core.http.request_summary import parse_summary
 from webhooks_app.inbound import verify
 from webhooks_app.migrations._rollback import LAST_RELEASED_MIGRATION
@@ -204,7 +205,7 @@ def test_topic_is_read_from_its_stored_position(upgrade):
         return
     [subscription] = upgrade.final["topicsubscription"]
     assert [subscription[count] for count in ("events", "refused", "repeats")] == [4, 1, 0]
-    bodies = [bytes(row["body"]) for row in upgrade.final["outboxentry"] if row["tenant_id"] == "topic"]
+    bodies = [decode_body(row["body"]) for row in upgrade.final["outboxentry"] if row["tenant_id"] == "topic"]
     assert sorted(json.loads(body)["data"]["n"] for body in bodies) == [0, 2, 3, 4]
     assert [bytes(row["body"]) for row in upgrade.final["refusedrecord"]] == [b"{"]
 
@@ -263,7 +264,7 @@ def test_debouncing_keeps_the_newest_event_of_each_row(upgrade):
 @since_0_5
 def test_row_keeps_its_key(upgrade):
     entries = [row for row in upgrade.final["outboxentry"] if row["type"] == "group.updated"]
-    keys = {json.loads(bytes(row["body"]))["data"]["name"]: row["row_key"] for row in entries}
+    keys = {json.loads(decode_body(row["body"]))["data"]["name"]: row["row_key"] for row in entries}
     assert keys["first-upgraded"] == keys["first-newer"] != keys["second-only"]
 
 

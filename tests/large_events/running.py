@@ -55,7 +55,7 @@ def run_cell(cell, stage, receiver, *, drains):
     """Queue the backlog, start the worker and observe it."""
     stage.choice.constants.clear()
     _add_endpoints(cell, stage, receiver.port)
-    events = _queue_backlog(cell, stage)
+    events = _queue_backlog(cell)
     worker = run_command(stage) if cell.worker == "run" else stage.worker()
     if cell.worker == "celery":
         stage.tick(5)
@@ -111,21 +111,13 @@ def _emit(tenant, size, count):
         return [event.id for event in emit_many(items)]
 
 
-def _queue_backlog(cell, stage):
-    """Emit the events, and return their IDs. The database adds their text, which is much quicker."""
-    events = [
+def _queue_backlog(cell):
+    """Emit the events, and return their IDs. They compress well, so a worker must go by their full size."""
+    return [
         event_id
         for number in range(cell.endpoints)
-        for event_id in _emit(f"t{number}", 0, cell.events_per_endpoint)
+        for event_id in _emit(f"t{number}", cell.event_bytes, cell.events_per_endpoint)
     ]
-    with transaction.atomic(using=ALIAS):
-        stage.rows("SELECT set_config('default_toast_compression', 'lz4', TRUE)")
-        stage.rows(
-            """UPDATE webhooks_app_outboxentry SET body = overlay(
-            body PLACING %s FROM position('"text":"' IN body) + 8 FOR 0) RETURNING id""",
-            b"x" * cell.event_bytes,
-        )
-    return events
 
 
 def _observe(stage, receiver, event_count, periods):

@@ -1,14 +1,21 @@
 """Collect all stored data and log output, so that tests can search it for secrets."""
 
 import base64
+import json
 import logging
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 from urllib.parse import quote
 
 from django.db import connection
 
+# Some grids also run on releases that lack this module, and that store nothing compressed.
+lazy from webhooks_app.core.compression import decode_body, decode_headers
+
 _FORMAT = logging.Formatter("%(name)s %(levelname)s %(message)s")
+_COMPRESSED_BODY = re.compile(rb'\x01..."sequence":', re.DOTALL)
+_COMPRESSED_HEADERS = re.compile(r'"1:KLUv/')
 
 
 def tables(*, without: Iterable[str] = ()) -> dict[str, bytes]:
@@ -18,7 +25,7 @@ def tables(*, without: Iterable[str] = ()) -> dict[str, bytes]:
         for name in connection.introspection.table_names(cursor):
             if name not in without:
                 cursor.execute(f'SELECT * FROM "{name}"')
-                found[name] = b"\n".join(_bytes(value) for row in cursor.fetchall() for value in row)
+                found[name] = b"\n".join(read_cell(value) for row in cursor.fetchall() for value in row)
     return found
 
 
@@ -27,9 +34,12 @@ def lines(records: Iterable[logging.LogRecord]) -> bytes:
     return b"\n".join(f"{_FORMAT.format(record)} {record.__dict__!r}".encode() for record in records)
 
 
-def _bytes(value: Any) -> bytes:
+def read_cell(value: Any) -> bytes:
+    """Return a value from any column as bytes. It is decompressed, or a search could never find anything."""
     if isinstance(value, bytes | bytearray | memoryview):
-        return bytes(value)
+        return decode_body(value) if _COMPRESSED_BODY.match(value) else bytes(value)
+    if isinstance(value, str) and _COMPRESSED_HEADERS.match(value):
+        value = json.dumps(decode_headers(json.loads(value)), ensure_ascii=False)
     return str(value).encode(errors="surrogateescape")
 
 

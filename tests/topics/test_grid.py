@@ -5,6 +5,7 @@
 
 import json
 import os
+import re
 import secrets
 from collections import Counter, defaultdict
 from contextlib import ExitStack, contextmanager
@@ -26,6 +27,7 @@ from tests.e2e.settings import ALIAS
 from tests.support.brokers.publishers import PUBLISHERS
 from tests.support.plugins.servers import private
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app.core.compression import decode_body
 from webhooks_app.topics.base import TARGET_BATCH_BYTES
 from webhooks_app.topics.subscriptions import create_subscription
 
@@ -45,13 +47,9 @@ DURATIONS = {
 }
 # This trigger lists each stored event with its transaction, whatever becomes of the event afterward.
 LEDGER_SQL = """
-    CREATE TABLE ledger (id serial, transaction bigint, size int, label text);
+    CREATE TABLE ledger (id serial, transaction bigint, body bytea);
     CREATE FUNCTION add_to_ledger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-        INSERT INTO ledger (transaction, size, label) VALUES (
-            txid_current(),
-            length(NEW.body),
-            substring(encode(substring(NEW.body FOR 1000), 'escape') FROM '"label":"([^"]+)"')
-        );
+        INSERT INTO ledger (transaction, body) VALUES (txid_current(), NEW.body);
         RETURN NULL;
     END $$;
     CREATE TRIGGER ledger AFTER INSERT ON webhooks_app_outboxentry
@@ -104,6 +102,7 @@ class Run:
         self.postgres = postgres
         self.publisher = publisher
         self.source = source
+        self.ledger = {}
         self.stage = make_stage(
             Broker("memory://"),
             postgres=postgres.url,
@@ -189,25 +188,36 @@ class Run:
         with connections[ALIAS].cursor() as cursor:
             cursor.execute(statement)
 
+    def _read_ledger(self):
+        """Return the transaction, size and label of each stored event, in order."""
+        query = "SELECT id, transaction, body FROM ledger WHERE id <> ALL(%s::int[])"
+        for key, transaction, body in self.stage.rows(query, list(self.ledger)):
+            envelope = decode_body(body)
+            label = re.search(rb'"label":"([^"]+)"', envelope)[1].decode()
+            self.ledger[key] = (transaction, len(envelope), label)
+        return [self.ledger[key] for key in sorted(self.ledger)]
+
     def _count_stored(self, topic=""):
-        return self.stage.value(
-            "SELECT count(DISTINCT label) FROM ledger WHERE starts_with(label, %s)", topic
-        )
+        return len({label for _, _, label in self._read_ledger() if label.startswith(topic)})
 
     def _compare(self):
-        labels = [label for (label,) in self.stage.rows("SELECT label FROM ledger ORDER BY id")]
+        labels = []
+        batches = defaultdict(list)
+        for transaction, size, label in self._read_ledger():
+            labels.append(label)
+            batches[transaction].append(size)
         partitions = defaultdict(list)
         for label in dict.fromkeys(labels):
             topic, number = label.split("/")
             partitions[topic, int(number) % self.publisher.partition_count].append(int(number))
         # The last record may exceed the target, and an event is slightly larger than its record.
-        sizes = self.stage.rows("SELECT sum(size) - max(size) FROM ledger GROUP BY transaction")
+        sizes = [sum(batch) - max(batch) for batch in batches.values()]
         faults = Counter(
             missing=len(self.confirmed - set(labels)),
             unknown=len(set(labels) - self.confirmed),
             repeated=len(labels) - len(set(labels)),
             reordered=sum(numbers != sorted(numbers) for numbers in partitions.values()),
-            oversized=sum(size > 1.01 * TARGET_BATCH_BYTES for (size,) in sizes),
+            oversized=sum(size > 1.01 * TARGET_BATCH_BYTES for size in sizes),
             rejected=self.stage.value("SELECT count(*) FROM webhooks_app_refusedrecord"),
         )
         return dict(+faults)

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from django.db import transaction
-from django.db.models import Sum
-from django.db.models.functions import Length
+from django.db import connections, transaction
+from django.db.models import IntegerField, Sum
+from django.db.models.expressions import RawSQL
 
 from .. import conf
 from ..actions.access import audit
@@ -21,6 +21,7 @@ from ..actions.access.quotas import Quota, charge
 from ..actions.deliveries.event_scope import get_creator_key, select_displaced
 from ..core.ids import IdError, alternate_event_id, tenant_event_id
 from ..core.matching.subscriptions import EventAttributes
+from ..db.dialect import get_dialect
 from ..db.tenancy import load_partner_id, load_partner_ids
 from ..db.transactions import open_cursor
 from ..events import EventRef, prepare_many, record_drafts
@@ -204,16 +205,17 @@ def _calculate_storage_bytes(
 ) -> int:
     """Return the bytes to charge to the storage quota.
 
-    A new event is charged for its row, its body, its labels and one row per delivery. A duplicate event is
-    charged for one row, which covers the stored response. The first event of a sequence owner (the `owner`
-    argument of `emit()`) is also charged for the counter row, which is kept permanently.
+    A new event is charged for its row, its uncompressed body, its labels and one row per delivery. A
+    duplicate event is charged for one row, which covers the stored response. The first event of a sequence
+    owner (the `owner` argument of `emit()`) is also charged for the counter row, which is kept permanently.
     """
     created_indexes = [index for index, ref in enumerate(refs) if ref.created]
     if not created_indexes:
         return ROW_BYTES * len(refs)
-    entries = OutboxEntry.objects.using(conf.current().DATABASE)
-    new_entries = entries.filter(event_id__in=[refs[index].id for index in created_indexes])
-    body_bytes = new_entries.aggregate(size=Sum(Length("body")))["size"] or 0
+    new_entries = OutboxEntry.objects.filter(event_id__in=[refs[index].id for index in created_indexes])
+    size_sql = get_dialect(connections[new_entries.db]).envelope_size_sql("body")
+    size = RawSQL(size_sql, (), output_field=IntegerField())  # noqa: S611
+    body_bytes = new_entries.aggregate(total=Sum(size))["total"] or 0
     row_count = len(refs) + sum(
         (refs[index].sequence == 1) + delivery_counts[index] for index in created_indexes
     )
@@ -238,12 +240,12 @@ def _count_deliveries(actor: Actor, emit_arguments: Sequence[Mapping[str, Any]])
     Platform endpoints are not counted. If the caller is a tenant, its partner's endpoints are not counted
     either.
     """
-    alias, scope_id = conf.current().DATABASE, str(actor.scope_id)
+    scope_id = str(actor.scope_id)
     is_partner = actor.scope == "partner"
-    partner_id = scope_id if is_partner else load_partner_id(alias, scope_id)
+    partner_id = scope_id if is_partner else load_partner_id(conf.current().DATABASE, scope_id)
     tenant_ids = {arguments["tenant"] for arguments in emit_arguments}
     identities = {arguments["identity"] for arguments in emit_arguments if arguments["identity"] is not None}
-    with open_cursor(alias) as tx:
+    with open_cursor() as tx:
         all_subscribers = read_subscribers(
             tx, tenant_ids, [scope_id] if is_partner else [], identities=identities
         )

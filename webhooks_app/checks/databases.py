@@ -1,6 +1,7 @@
 """Checks of the databases that store the outbox and the deliveries."""
 
 from collections.abc import Iterator, Mapping
+from importlib import import_module
 from typing import Any
 
 from django.conf import settings as django_settings
@@ -41,6 +42,21 @@ def check_databases(settings: conf.Settings) -> Iterator[CheckMessage]:
         # not needed.
         elif vendor == "sqlite" and settings.QUEUE != "inline":
             yield from _check_sqlite_options(alias, django_settings.DATABASES[alias])
+
+
+def check_compression(settings: conf.Settings) -> Iterator[CheckMessage]:
+    aliases = {settings.DATABASE, *settings.OUTBOX_DATABASES} & django_settings.DATABASES.keys()
+    if all(connections[alias].vendor != "postgresql" for alias in aliases):
+        return
+    try:
+        import_module("compression.zstd")
+    except ImportError:
+        yield build_message(
+            "E018",
+            "This Python lacks the module compression.zstd, which the app needs on PostgreSQL.",
+            "Use an official build of Python, or install Zstandard's headers (libzstd-dev on Debian) and "
+            "build Python again.",
+        )
 
 
 def check_emit_database(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -115,4 +131,4 @@ def _list_tenant_apps() -> list[str]:
     ]
 
 
-CHECKS = (check_databases, check_emit_database, check_time_zones, check_tenant_schemas)
+CHECKS = (check_databases, check_compression, check_emit_database, check_time_zones, check_tenant_schemas)

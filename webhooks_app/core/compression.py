@@ -132,7 +132,7 @@ def _compress(data: bytes, dictionary: bytes) -> bytes:
         zstd.CompressionParameter.compression_level: _LEVEL,
         zstd.CompressionParameter.checksum_flag: 1,
     }
-    return zstd.compress(data, options=options, zstd_dict=_load_dictionary(dictionary).as_prefix)
+    return zstd.compress(data, options=options, zstd_dict=_load_dictionary(dictionary).as_digested_dict)
 
 
 def _decompress(frame: bytes, dictionary: bytes, *, max_bytes: int) -> bytes:

@@ -11,6 +11,8 @@ from django.core.cache import cache as django_cache
 from django.core.management import call_command
 from django.db import connection
 
+from webhooks_app.core.compression import decode_body
+
 # Apps whose rows stay the same in all scenarios, and the app under test.
 IGNORED_PREFIXES = ("auth_", "django_content_type", "django_migrations", "webhooks_app_")
 TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d[\d.]*(Z|\+00:00)?|(?<=saved on )[^\"]+")
@@ -58,4 +60,4 @@ def take_outbox_entries():
     """Remove the stored events, and return the tenant and the body of each one, in order."""
     query = """WITH taken AS (DELETE FROM webhooks_app_outboxentry RETURNING *)
         SELECT tenant_id, body FROM taken ORDER BY id"""
-    return connection.connection.execute(query).fetchall()
+    return [(tenant, decode_body(body)) for tenant, body in connection.connection.execute(query)]

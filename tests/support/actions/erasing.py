@@ -7,6 +7,7 @@ from django.db import connections
 from django.utils import timezone
 
 from tests.support.actions.builders import make_event
+from tests.support.stored_data import read_cell
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.jobs.job import ACTIVE_STATES
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
@@ -77,4 +78,4 @@ def find_in_databases(marker: str) -> set[str]:
 
 
 def text_of(cell: Any) -> str:
-    return bytes(cell).decode(errors="replace") if isinstance(cell, bytes | memoryview) else str(cell)
+    return read_cell(cell).decode(errors="replace")

@@ -18,16 +18,18 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from django.db import DatabaseError, InterfaceError, transaction
+from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Max, QuerySet
 
 from ... import conf
+from ...core.compression import decode_body
 from ...core.events import envelope
 from ...core.formats import Event as FormatEvent
 from ...core.ids import broadcast_event_id, broadcast_job_id
 from ...core.matching.channels import split_channels
 from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...db import transactions
+from ...db.dialect import get_dialect
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidEvent, PermissionDenied
 from ...models import Delivery, Endpoint, Event, Job, OutboxEntry
@@ -356,13 +358,14 @@ def _build_entry(job: Job, tenant_id: str) -> OutboxEntry:
         data=None,
         max_bytes=sys.maxsize,  # The size was checked when the job was created.
     )
+    dialect = get_dialect(connections[conf.current().DATABASE])
     return OutboxEntry(
         event_id=event_id,
         type=params["type"],
         tenant_id=tenant_id,
         channels=params["channels"],
         environment=str(job.environment),
-        body=b"null".join((head, job.payload or b"")),
+        body=b"null".join(dialect.encode_body((head, bytes(job.payload or b"")))),
         occurred_at=occurred_at,
         expires_at=parse_time_param(params, "expires_at"),
         attributes=params["attributes"],
@@ -382,8 +385,10 @@ def _is_match(endpoint: Endpoint, entry: OutboxEntry) -> bool:
     if not is_subscribed(build_subscription(endpoint), attributes):
         return False
     payload_filter = load_filter(endpoint.filter, endpoint.formats)
-    event = FormatEvent(bytes(entry.body), attributes=entry.attributes)
-    return payload_filter is None or FilterInput(event).matches(payload_filter)
+    if payload_filter is None:
+        return True
+    event = FormatEvent(decode_body(entry.body), attributes=entry.attributes)
+    return FilterInput(event).matches(payload_filter)
 
 
 def _drop_existing(entries: Collection[OutboxEntry]) -> Sequence[OutboxEntry]:

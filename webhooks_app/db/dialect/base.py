@@ -231,6 +231,14 @@ class Dialect(ABC):
         """Return a statement that deletes entries and ends with its WHERE clause."""
         return self.bind("DELETE FROM webhooks_app_outboxentry WHERE id IN %(ids)s", {"ids": ids})
 
+    def encode_body(self, parts: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+        """Return the bytes to store before and after the sequence number, given those of the envelope."""
+        return parts
+
+    def encode_headers(self, headers_json: str) -> str:
+        """Return the JSON to store for response headers that no query reads."""
+        return headers_json
+
     def envelope_size_sql(self, column: str) -> str:
         """Return the expression for the size of the envelope in a column of stored bodies."""
         return f"length({column})"

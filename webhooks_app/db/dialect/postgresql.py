@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
+from functools import lru_cache
 from json import dumps, loads
 from typing import Any
 
-from ...core.compression import BODY_VERSION, SAVING_BYTES
+from ...core.compression import BODY_VERSION, SAVING_BYTES, compress_body, compress_headers
 from ...core.ids import stringify_id
 from .base import Dialect, Fragment, Row, Table, list_placeholders
 
@@ -186,6 +187,12 @@ class PostgreSQL(Dialect):
             columns = ", ".join(f"%s::{column_type} AS {name}" for name, column_type in types.items())
             return Fragment(f"(SELECT {columns}) AS v", rows[0])
         return _unnest(types, rows, "v")
+
+    def encode_body(self, parts: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+        return compress_body(parts)
+
+    # The result is cached, because a receiver's headers rarely change within a second.
+    encode_headers = staticmethod(lru_cache(maxsize=256)(compress_headers))
 
     def envelope_size_sql(self, column: str) -> str:
         # Each mention of the column's content costs a TOAST lookup. The pattern gives NULL for a plain body.

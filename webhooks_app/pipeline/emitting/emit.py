@@ -26,7 +26,7 @@ from ...core.json.numbers import loads_exact
 from ...core.json.strict_json import UnserializableValue
 from ...core.matching.ordering import SUBJECT_KIND
 from ...core.text.untrusted import sanitize_name
-from ...db.dialect import Fragment, get_column_types
+from ...db.dialect import Fragment, get_column_types, get_dialect
 from ...db.mysql.session import roll_back_on_error
 from ...db.transactions import Tx, open_cursor
 from ...event_types import (
@@ -186,7 +186,8 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
     if any(getattr(entry, name) != getattr(draft, name) for name in routing_fields):
         return False
     parts = serialize(event_id, replace(draft, occurred_at=entry.occurred_at), settings)
-    return bool(entries.update(body=_join_body(parts, entry.sequence)))
+    stored_parts = get_dialect(connections[alias]).encode_body(parts)
+    return bool(entries.update(body=_join_body(stored_parts, entry.sequence)))
 
 
 # Allocate the sequence number, add it to the body and insert the row in one statement. Two statements would
@@ -208,7 +209,8 @@ _INSERT_NUMBERED_ENTRY = f"""
 
 def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -> EventRef:
     event_id = new_id("evt")
-    body = Fragment("%s || convert_to(last::text, 'UTF8') || %s", serialize(event_id, draft, settings))
+    parts = tx.dialect.encode_body(serialize(event_id, draft, settings))
+    body = Fragment("%s || convert_to(last::text, 'UTF8') || %s", parts)
     row = _build_row(event_id, draft, body, number=Fragment("last"), settings=settings)
     new_counter = Fragment(f"(%s, %s, %s, {FLOOR_SQL} + 1)", counter)
     tx.execute(_INSERT_NUMBERED_ENTRY, dict(row._asdict(), counter=new_counter))
@@ -229,7 +231,8 @@ def _append(
             new_indexes.setdefault(event_id, index)
     # Serializing comes first, so that invalid data does not use up a sequence number.
     parts = {
-        event_id: serialize(event_id, drafts[index], settings) for event_id, index in new_indexes.items()
+        event_id: tx.dialect.encode_body(serialize(event_id, drafts[index], settings))
+        for event_id, index in new_indexes.items()
     }
     numbers = allocate(tx, [drafts[index].sequence_owner() for index in new_indexes.values()])
     rows = []

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from ...conf import current
 from ...core.monitoring.histogram import get_bucket
-from ...db.dialect import get_column_types
+from ...db.dialect import Dialect, get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt
 from ..emitting.quotas import ROW_BYTES, charge, get_owner_key
@@ -97,7 +97,9 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
     }
     has_arrays = any(attempt.send_result.membership for attempt in evaluated)
     rows = [
-        _build_row(attempt, _NO_RESPONSE if attempt.delivery.endpoint_id in over_quota else response)
+        _build_row(
+            tx.dialect, attempt, _NO_RESPONSE if attempt.delivery.endpoint_id in over_quota else response
+        )
         + ((attempt.send_result.membership or _NO_MEMBERSHIP) if has_arrays else ())
         for attempt, response in attempts_with_responses
         if not (_is_intermediate_failure(attempt) and attempt.delivery.endpoint_id in over_quota)
@@ -190,11 +192,13 @@ def _as_json(headers: tuple[tuple[str, str], ...]) -> str:
     return json.dumps(headers)
 
 
-def _build_row(attempt: EvaluatedAttempt, response: StoredResponse) -> tuple[Any, ...]:
+def _build_row(dialect: Dialect, attempt: EvaluatedAttempt, response: StoredResponse) -> tuple[Any, ...]:
     delivery = attempt.delivery
     outcome = attempt.outcome
     result = attempt.result
     response_headers, response_body = response
+    if attempt.succeeded:  # Queries read the headers of failures.
+        response_headers = dialect.encode_headers(response_headers)
     omit_details = _is_intermediate_failure(attempt) and not current().KEEP_ALL_RESPONSES
     payload = attempt.send_result.payload
     sent = None if omit_details else attempt.send_result.sent

@@ -4,7 +4,6 @@ from collections.abc import Collection
 
 from django.db.models import Q
 
-from .conf import current
 from .core.matching.channels import split_channels
 from .core.matching.subscriptions import EventAttributes, is_subscribed
 from .db.tenancy import load_partner_id
@@ -41,12 +40,11 @@ def is_draft_subscribed(draft: Draft, event_types: Collection[str]) -> bool:
     """Return whether the draft could have a recipient if it had one of `event_types`."""
     if any(map(has_listener, event_types)):
         return True
-    alias = current().DATABASE
     scopes = Q(tenant_id=None, partner_id=None)
     partner_id = None
     if draft.tenant_id is not None:
         scopes |= Q(tenant_id=draft.tenant_id)
-        partner_id = load_partner_id(alias, draft.tenant_id)
+        partner_id = load_partner_id(draft.tenant_id)
     if partner_id is not None:
         scopes |= Q(partner_id=partner_id)
     channels = split_channels(draft.channels)

@@ -75,7 +75,7 @@ def test_missed_events_plan_with_stale_statistics(endpoint: Endpoint) -> None:
 
 def test_plan_for_finishing_a_batch(endpoint: Endpoint) -> None:
     with explained(analyze=True) as plans:
-        finish_pending_batch("default", endpoint.pk, FinalState(CANCELLED))
+        finish_pending_batch(endpoint.pk, FinalState(CANCELLED))
     assert Delivery.objects.filter(state=CANCELLED).count() == cancel.BATCH_SIZE
     # The rows that an UPDATE returns are not additional reads.
     plans.statements = [

@@ -48,7 +48,7 @@ def cancel_some(stage: Stage) -> None:
         WHERE state = 'pending' AND id %% 17 = 0 GROUP BY endpoint_id"""
     )
     for endpoint_id, keys in found:
-        finish_pending_batch(ALIAS, endpoint_id, FinalState(CANCELLED, ""), only=keys)
+        finish_pending_batch(endpoint_id, FinalState(CANCELLED, ""), only=keys)
 
 
 @_again

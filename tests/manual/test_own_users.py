@@ -77,7 +77,7 @@ def test_api_keys_and_staff_sessions_still_work(host: None, api: Any, admin_clie
 
 
 def test_tenancy_lookups(host: None) -> None:
-    assert [load_partner_id("default", each) for each in ("1", "2", "nobody")] == ["big", None, None]
+    assert [load_partner_id(each) for each in ("1", "2", "nobody")] == ["big", None, None]
     assert [
         resolve_retention_days("1"),
         resolve_retention_days("2"),

@@ -202,7 +202,7 @@ def erasure_job(site, tenant):
 
 
 def _prune(step, remaining):
-    run = prune_rows.PruneRun(ALIAS, timezone.now() + timedelta(days=400), 1_000, load_retention())
+    run = prune_rows.PruneRun(timezone.now() + timedelta(days=400), 1_000, load_retention())
     return Work(lambda: list(step(run)), remaining)
 
 

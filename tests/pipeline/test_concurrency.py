@@ -108,7 +108,7 @@ class Workload:
             keys = list(
                 Delivery.objects.filter(endpoint=endpoint, state="pending").values_list("pk", flat=True)
             )
-            finish_pending_batch(ALIAS, endpoint.pk, FinalState(CANCELLED, ""), only=keys[:2])
+            finish_pending_batch(endpoint.pk, FinalState(CANCELLED, ""), only=keys[:2])
             time.sleep(0.01)
 
     def look(self) -> None:

@@ -131,7 +131,7 @@ class _AccountPrefix:
         # As for its own API keys, a tenant without a URL contradicts no tenant's prefix.
         if self.tenant_names and (not arguments or _fits_prefix(self.request, arguments, self.tenant_names)):
             return True
-        partner_id = load_partner_id(conf.current().DATABASE, tenant_id)
+        partner_id = load_partner_id(tenant_id)
         if self.request.auth.scope_id not in (None, partner_id):
             return True  # The action rejects another partner's tenant, without revealing whose URL this is.
         return self.is_of_partner(partner_id)

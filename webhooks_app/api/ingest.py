@@ -110,7 +110,7 @@ def resolve_tenant(
     if actor.scope == "partner":
         if requested_id is None:
             raise InvalidRequest([("tenant_id", "is required: specify one of the partner's tenants")])
-        look_up = find_partner or partial(load_partner_id, conf.current().DATABASE)
+        look_up = find_partner or load_partner_id
         is_in_scope = look_up(requested_id) == actor.scope_id
     else:
         is_in_scope = requested_id in (None, actor.scope_id)
@@ -242,7 +242,7 @@ def _count_deliveries(actor: Actor, emit_arguments: Sequence[Mapping[str, Any]])
     """
     scope_id = str(actor.scope_id)
     is_partner = actor.scope == "partner"
-    partner_id = scope_id if is_partner else load_partner_id(conf.current().DATABASE, scope_id)
+    partner_id = scope_id if is_partner else load_partner_id(scope_id)
     tenant_ids = {arguments["tenant"] for arguments in emit_arguments}
     identities = {arguments["identity"] for arguments in emit_arguments if arguments["identity"] is not None}
     with open_cursor() as tx:

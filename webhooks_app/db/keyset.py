@@ -15,7 +15,6 @@ from uuid import UUID
 
 from django.db.models import CharField, F, Lookup, Model, Q, QuerySet
 
-from .. import conf
 from .transactions import open_cursor
 
 # A row's values for the ordering columns. The last column is unique.
@@ -93,7 +92,6 @@ class _OwnedRow(NamedTuple):
 
 
 def fetch_newest_per_owner(
-    alias: str,
     model: type[Model],
     owners: Mapping[str, Collection[Any]],
     *,
@@ -115,7 +113,7 @@ def fetch_newest_per_owner(
             ends. Older rows can exist below that value. The value is None if there are no older rows.
     """
     rows_per_owner: list[list[_OwnedRow]] = []
-    with open_cursor(alias) as tx:
+    with open_cursor() as tx:
         for owner_column, owner_ids in owners.items():
             before_last = f"(t.{owner_column}, t.{key}) <= (%(owner)s, %(last)s)"
             query = _LIST_NEWEST_ROWS.format(
@@ -240,7 +238,7 @@ def limit_scan_per_owner(
             count += max(0, MAX_SCANNED_ROWS // max(1, sum(map(len, owners.values()))) - limit)
         upper_bound = None if last is None else field.to_python(last[0])
         pairs, lowest = fetch_newest_per_owner(
-            conf.current().DATABASE, model, owners, key=keys[0], last=upper_bound, count=count, only=only
+            model, owners, key=keys[0], last=upper_bound, count=count, only=only
         )
         lowest_key = None if lowest is None else (lowest, 0)
         # Without filters, it is enough to scan one page of rows after the cursor. The page is shorter if the

@@ -6,10 +6,12 @@ from time import monotonic
 from typing import Any
 
 from django.db import InterfaceError, OperationalError, connections, transaction
+from django.db.models import F
 
 from ..conf import current
 from ..models import OutboxEntry
 from ..runtime.process import PerProcess
+from .keyset import InArray
 from .transactions import Tx, close_if_broken, logger, run_transaction
 
 _IDS_PER_STATEMENT = 1_000
@@ -43,7 +45,9 @@ def prune_entries(alias: str, ids: Collection[int], *, with_value_in: str) -> in
         return 0
     if connections[alias].vendor == "mysql":
         return run_transaction(alias, lambda tx: delete_by_id(tx, ids, f"{with_value_in} IS NOT NULL"))
-    entries = OutboxEntry.objects.using(alias).filter(pk__in=list(ids), **{f"{with_value_in}__isnull": False})
+    entries = OutboxEntry.objects.using(alias).filter(
+        InArray(F("pk"), ids), **{f"{with_value_in}__isnull": False}
+    )
     with transaction.atomic(using=alias):  # An error must not break a transaction of the caller.
         return entries.delete()[0]
 

@@ -75,7 +75,7 @@ def record_progress() -> None:
     _select("progress_at").update(value=_to_value(_prepare_write()))
 
 
-def record_failure(delivery_alias: str) -> None:
+def record_failure() -> None:
     """Record that a step has failed. Only a finished run clears this."""
     _select("failing_since").filter(value=0).update(value=_to_value(_prepare_write()))
 

@@ -237,9 +237,9 @@ def load_partner_ids(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
     return {key: partner for key, partner in tx.query(query, {"ids": tenant_ids}) if partner is not None}
 
 
-def load_partner_id(delivery_alias: str, tenant_id: str) -> str | None:
+def load_partner_id(tenant_id: str) -> str | None:
     """Return the tenant's partner ID, or None if the tenant is unknown or has no partner."""
-    with open_cursor(delivery_alias) as tx:
+    with open_cursor() as tx:
         return load_partner_ids(tx, [tenant_id]).get(tenant_id)
 
 

@@ -11,7 +11,6 @@ import pytest
 from django.db import connection
 
 from tests.support.pipeline.driving import (
-    ALIAS,
     check_invariants,
     claim,
     committed,
@@ -117,7 +116,7 @@ class Workload:
     def cancel(self) -> None:
         while self.busy():
             rows = Delivery.objects.filter(state="pending").order_by("?").values_list("pk", flat=True)[:1]
-            finish_pending_batch(ALIAS, self.endpoint.pk, FinalState(CANCELLED), only=list(rows))
+            finish_pending_batch(self.endpoint.pk, FinalState(CANCELLED), only=list(rows))
             with connection.cursor() as cursor:
                 cursor.execute(_HEADLESS)
                 assert cursor.fetchall() == []

@@ -113,7 +113,7 @@ class Model:
 
     def cancel(self, which: int) -> None:
         if row := self.some(which, state="pending"):
-            finish_pending_batch(ALIAS, row.endpoint_id, FinalState(CANCELLED), only=[row.pk])
+            finish_pending_batch(row.endpoint_id, FinalState(CANCELLED), only=[row.pk])
 
     def expire(self, which: int) -> None:
         if row := self.some(which, state="pending"):

@@ -7,7 +7,6 @@ import pytest
 from django.utils import timezone
 
 from tests.support.pipeline.driving import (
-    ALIAS,
     check_invariants,
     claim,
     due_endpoint_ids,
@@ -221,7 +220,7 @@ def deschedule_behind(endpoint: Endpoint, count: int = 3) -> list[Delivery]:
 def test_canceled_head_unblocks_next_immediately(receiver: Receiver):
     endpoint = ordered("subject")
     head, *others = deschedule_behind(endpoint)
-    finish_pending_batch(ALIAS, endpoint.pk, FinalState(CANCELLED), only=[head.pk])
+    finish_pending_batch(endpoint.pk, FinalState(CANCELLED), only=[head.pk])
     check_lanes()
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(others)

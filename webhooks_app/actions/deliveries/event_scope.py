@@ -66,7 +66,7 @@ def select_displaced(duplicates: Sequence[tuple[str, Draft]]) -> list[Draft]:
 
 def _has_subscriber_outside(scope: str, event: Event | Draft) -> bool:
     """Disabled endpoints count, because they can recover the event. Payload filters are ignored."""
-    partner_id = load_partner_id(conf.current().DATABASE, event.tenant_id) if event.tenant_id else None
+    partner_id = load_partner_id(event.tenant_id) if event.tenant_id else None
     owners = Q(partner_id=None) | Q(partner_id=partner_id) if scope == "tenant" else Q(partner_id=None)
     attributes = EventAttributes(
         type=event.type,

@@ -77,7 +77,7 @@ def _find_outbox_event(public_id: str) -> Event | None:
             unread_aliases.remove(alias)
         if entry is not None and entry.type != BROADCAST_TYPE:
             tenant_id = entry.tenant_id
-            partner_id = None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id)
+            partner_id = None if tenant_id is None else load_partner_id(tenant_id)
             return _build_event(alias, entry, partner_id)
     if unread_aliases:
         raise PayloadsUnavailable("a database that may have this event is temporarily unavailable")

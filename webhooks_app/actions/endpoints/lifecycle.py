@@ -12,7 +12,6 @@ from typing import Any
 
 from django.db.models import Max
 
-from ... import conf
 from ...core.json.stored_json import read_spans
 from ...core.retries.pacing import INITIAL_CONCURRENCY
 from ...core.retries.retry import add_hold_span
@@ -86,9 +85,7 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
 def has_partner_changed(endpoint: Endpoint) -> bool:
     """Return whether the tenant has left the partner that configured the endpoint."""
     partner_id = endpoint.chosen_by_partner
-    return partner_id is not None and partner_id != load_partner_id(
-        conf.current().DATABASE, endpoint.tenant_id or ""
-    )
+    return partner_id is not None and partner_id != load_partner_id(endpoint.tenant_id or "")
 
 
 def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
@@ -308,4 +305,4 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
         audit.record(actor, "webhook.deleted", current, now=now)
     # Finish only the first batch of pending deliveries, so that the deletion stays fast. Workers and pruning
     # finish the rest in the background.
-    finish_pending_batch(conf.current().DATABASE, current.pk, DELETED)
+    finish_pending_batch(current.pk, DELETED)

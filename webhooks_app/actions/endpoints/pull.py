@@ -132,9 +132,7 @@ def rotate_token(actor: Actor, endpoint: Endpoint) -> str:
         # A partner that knows the token must lose its access when the tenant leaves.
         partner_id = get_configuring_partner_id(actor, current.tenant_id)
         if current.chosen_by_partner and current.tenant_id is not None:
-            is_current = current.chosen_by_partner == load_partner_id(
-                conf.current().DATABASE, current.tenant_id
-            )
+            is_current = current.chosen_by_partner == load_partner_id(current.tenant_id)
             partner_id = current.chosen_by_partner if is_current else partner_id
         change_endpoint(current, now, {"pull_token_sha256": digest, "chosen_by_partner": partner_id})
         audit.record(actor, "webhook.token_rotated", current, now=now)

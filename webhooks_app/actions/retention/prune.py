@@ -22,7 +22,6 @@ from datetime import datetime
 
 from django.db import Error
 
-from ... import conf
 from ...db import pruning_state, transactions
 from ...db.tenancy import load_retention
 from ..access import audit
@@ -138,7 +137,7 @@ def prune(
     """
     request_number = pruning_state.load_state().request_number
     retention = load_retention(keep_on_error=True)
-    run = PruneRun(conf.current().DATABASE, now or transactions.db_now(), batch, retention, is_continuation)
+    run = PruneRun(now or transactions.db_now(), batch, retention, is_continuation)
     errors: list[Exception] = []
     started_at = recorded_at = time.monotonic()
     finished = True
@@ -195,7 +194,7 @@ def _run_step(step: Step, run: PruneRun, errors: list[Exception]) -> Batches:
         yield from step(run)
     except Exception as error:
         try:
-            pruning_state.record_failure(run.alias)
+            pruning_state.record_failure()
         except Error:  # No step can succeed without this database.
             raise error from error.__cause__
         logger.warning("Pruning continues after %s in %s().", type(error).__name__, step.__name__)

@@ -9,7 +9,6 @@ from rest_framework.decorators import action
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from ... import conf
 from ...actions.access.actor import WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor
 from ...actions.access.audit import Check
 from ...actions.access.visible import find_unreadable_responses, get_endpoint, visible_endpoints
@@ -366,7 +365,7 @@ class WebhookViewSet(ApiViewSet):
         event = EventAttributes(
             type=values["type"],
             tenant_id=tenant_id,
-            partner_id=None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id),
+            partner_id=None if tenant_id is None else load_partner_id(tenant_id),
             identity_id=values.get("identity_id"),
             channels=tuple(values.get("channels") or ()),
             environment=resolve_environment(self.actor, values.get("environment")),

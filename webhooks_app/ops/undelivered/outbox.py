@@ -117,5 +117,5 @@ class _PartnerLookup(dict[str | None, str | None]):
     def __missing__(self, tenant_id: str) -> str | None:
         self[tenant_id] = None
         with tolerate_tenancy_errors("Could not look up the partner of tenant %r.", tenant_id):
-            self[tenant_id] = load_partner_id(current().DATABASE, tenant_id)
+            self[tenant_id] = load_partner_id(tenant_id)
         return self[tenant_id]

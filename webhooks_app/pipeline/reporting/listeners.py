@@ -13,9 +13,12 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from django.db.models import F
+
 from ...core.compression import decode_body
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, check_patterns, matches
 from ...core.validation import InvalidValue
+from ...db.keyset import InArray
 from ...db.transactions import Tx, run_transaction
 from ...exceptions import ConfigurationError
 from ...models import Delivery, ListenerCall, OutboxEntry
@@ -229,8 +232,8 @@ def _build_event(event_id: str, endpoint_count: int, row: Sequence[Any]) -> Fann
     )
 
 
-def discard_calls(delivery_alias: str, event_ids: Sequence[str]) -> None:
+def discard_calls(event_ids: Sequence[str]) -> None:
     """Delete and log the calls that are still waiting when their events are pruned."""
-    count, _ = ListenerCall.objects.filter(event_id__in=event_ids).delete()
+    count, _ = ListenerCall.objects.filter(InArray(F("event_id"), event_ids)).delete()
     if count:
         logger.error("notifier_handoff_failed: %d calls waited until their events were pruned", count)

@@ -36,7 +36,7 @@ _COLUMNS = """
         SELECT COALESCE(
             e.body_bytes,
             (
-                SELECT length(o.body)
+                SELECT {envelope_size}
                 FROM webhooks_app_outboxentry o
                 WHERE o.id = LOOKUP(e.outbox_id)
                     AND (o.event_id = e.public_id) IS TRUE
@@ -84,6 +84,7 @@ def get_columns_sql(dialect: Dialect) -> str:
         expires=dialect.epoch_sql("expires_at"),
         due=dialect.epoch_sql("due_at"),
         delayed_until=dialect.epoch_sql("delayed_until"),
+        envelope_size=dialect.envelope_size_sql("o.body"),
     )
 
 

@@ -65,6 +65,15 @@ def test_migrate_runs_beside_a_worker_that_decodes_bodies(postgres):
     assert postgres.list_applied() > applied
 
 
+def test_migrate_does_not_wait_for_a_sweep_from_a_wrong_clock(postgres, monkeypatch):
+    postgres.migrate(BEFORE)
+    applied = postgres.list_applied()
+    postgres.run(SWEEP, [OLD_WORKER, int(time.time()) + 86_400])
+    monkeypatch.setattr(time, "sleep", lambda seconds: pytest.fail("migrate waits"))
+    postgres.migrate()
+    assert postgres.list_applied() > applied
+
+
 def list_id_indexes(database):
     query = f"SELECT indexname FROM pg_indexes WHERE tablename = '{EVENTS}' AND indexdef ~ '\\(public_id'"
     return sorted(name for (name,) in database.run(query))

@@ -18,7 +18,8 @@ POLL_SECONDS: Final = 0.5
 def _read_old_sweep(locks: QuerySet[Model]) -> int | None:
     """Return the Unix time of the last sweep, if it is recent and its worker cannot decode bodies."""
     rows = locks.filter(name__in=["tick", "tick:decoding"]).values_list("name", "value", Now())
-    times = {name: value for name, value, now in rows if now.timestamp() - value < MAX_SWEEP_AGE_SECONDS}
+    # A time far in the future is from a wrong clock. It would otherwise count as recent until it has passed.
+    times = {name: value for name, value, now in rows if abs(now.timestamp() - value) < MAX_SWEEP_AGE_SECONDS}
     return None if times.get("tick") == times.get("tick:decoding") else times.get("tick")
 
 

@@ -13,6 +13,7 @@ def test_idle_worker_exports_no_spans(stage, queue):
     stage.choice.apps = ["tests.e2e.telemetry"]
     stage.choice.webhooks |= {"QUEUE": queue, "TRACING": True, "INBOUND_SECRETS": {"stripe": "whsec_test"}}
     stage.choice.constants |= {
+        "webhooks_app.db.switchover:READ_ONLY_CHECK_SECONDS": 2,
         "webhooks_app.worker.pruning:POLL_INTERVAL_SECONDS": 2,
         "webhooks_app.notifications.thread:FIRST_RUN_DELAY_SECONDS": 0,
         "webhooks_app.notifications.thread:INTERVAL_SECONDS": 2,

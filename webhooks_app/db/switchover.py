@@ -15,6 +15,7 @@ import time
 from django.db import Error, connections
 
 from ..conf import current
+from ..runtime.instrumentation import instrumentation
 from ..runtime.logs import LogLimiter
 from .reconnect import close_broken_connections
 from .rejected_writes import is_read_only
@@ -36,7 +37,8 @@ def refresh_connections() -> None:
     close_broken_connections()
     if time.monotonic() >= getattr(_thread_state, "checked_at", -math.inf) + READ_ONLY_CHECK_SECONDS:
         _thread_state.checked_at = time.monotonic()
-        close_read_only_connections()
+        with instrumentation(is_enabled=False):
+            close_read_only_connections()
 
 
 def close_read_only_connections() -> None:

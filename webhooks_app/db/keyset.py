@@ -15,6 +15,7 @@ from uuid import UUID
 
 from django.db.models import CharField, F, Lookup, Model, Q, QuerySet
 
+from .dialect.postgresql import format_array_literal
 from .transactions import open_cursor
 
 # A row's values for the ordering columns. The last column is unique.
@@ -148,7 +149,9 @@ class InArray(Lookup):
         column, params = self.process_lhs(compiler, connection)
         values = list(self.rhs)
         if connection.vendor == "postgresql":
-            return f"{column} = ANY(%s)", (*params, values)
+            # The driver takes several times as long to format a list. The literal gets the column's type.
+            item_type = "bigint" if set(map(type, values)) == {int} else "text"
+            return f"{column} = ANY(%s)", (*params, format_array_literal(item_type, values))
         return f"{column} IN ({', '.join(['%s'] * len(values)) or 'NULL'})", (*params, *values)
 
 

@@ -12,6 +12,7 @@ of them do not delay a healthy endpoint's turn. The rule is in `lease.claim`.
 from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate, islice
+from operator import attrgetter
 from typing import Final
 
 from ..core.batches import MAX_ARRAY_BYTES
@@ -20,6 +21,8 @@ from .work import MAX_BATCH_BYTES, SendGroup
 
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES: Final = 262_144
+
+get_size: Final = attrgetter("size")
 
 
 def _get_memory_limit(endpoint: EndpointSnapshot) -> int:
@@ -36,7 +39,7 @@ def count_fitting_bodies(endpoint: EndpointSnapshot, sizes: Iterable[int]) -> in
 
 def count_extra_bytes(endpoint: EndpointSnapshot, group: SendGroup) -> int:
     """Return the memory that a send group needs beyond what its request slot includes."""
-    size = group[0].size if len(group) == 1 else sum(delivery.size for delivery in group)
+    size = sum(map(get_size, group))
     if endpoint.atomic_batches:
         # A batch is cut to its limit when it is claimed. Its request holds a second copy of the bodies.
         size = 2 * max(group[0].size, min(size, _get_memory_limit(endpoint)))

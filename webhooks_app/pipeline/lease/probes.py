@@ -38,6 +38,7 @@ def build_ping(endpoint: EndpointSnapshot) -> SendGroup:
             generation=endpoint.state.generation,
             trigger="probe",
             state="",
+            is_ping=True,
         ),
     )
 

@@ -5,7 +5,7 @@ endpoint's policy. See `pipeline.work` for terms such as probe and generation.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from itertools import groupby
@@ -55,8 +55,12 @@ MAX_TIMESTAMP = 253_402_300_799.0
 class EvaluatedAttempt:
     """An attempt with its outcome, ready to be recorded.
 
-    `endpoint` is as it was at the time of the claim. `due_at` is the delivery's next due time, or None to
-    leave it unchanged.
+    Attributes:
+        endpoint: the endpoint as it was at the time of the claim.
+        due_at: the delivery's next due time, or None to leave it unchanged.
+        succeeded: the receiver accepted the event.
+        awaits_receipt: the receiver accepted the event, but has not sent a receipt yet.
+        fails_permanently: the attempt made the delivery finish without success, in any final state.
     """
 
     lease: Lease
@@ -68,27 +72,21 @@ class EvaluatedAttempt:
     responsiveness: Responsiveness
     due_at: datetime | None = None
     may_be_rate_limited: bool = False
+    succeeded: bool = field(init=False)
+    awaits_receipt: bool = field(init=False)
+    fails_permanently: bool = field(init=False)
 
-    @property
-    def fails_permanently(self) -> bool:
-        """Whether the attempt made the delivery finish without success, in any final state."""
-        return self.outcome.attempt_status == "dead"
+    def __post_init__(self) -> None:
+        status = self.outcome.attempt_status
+        self.succeeded = status == "succeeded"
+        self.awaits_receipt = status == "awaiting_receipt"
+        self.fails_permanently = status == "dead"
 
     @property
     def cause(self) -> str:
         """The event ID and attempt number, which identify the attempt as the cause of a health change."""
         payload = self.send_result.payload
         return f"{payload.event_id if payload else ''}:{self.delivery.number}"
-
-    @property
-    def succeeded(self) -> bool:
-        """Whether the receiver accepted the event."""
-        return self.outcome.attempt_status == "succeeded"
-
-    @property
-    def awaits_receipt(self) -> bool:
-        """Whether the receiver accepted the event but has not sent a receipt yet."""
-        return self.outcome.attempt_status == "awaiting_receipt"
 
     @property
     def retry_batch(self) -> UUID | None:

@@ -16,7 +16,7 @@ FinishedGroups = Counter[str]
 def was_receiver_idle(claimed_state: EndpointState) -> bool:
     """Return whether the requests of a claim cannot have been queued behind others."""
     # After a timeout, the receiver can still be working on the abandoned requests.
-    return _count_claims(claimed_state).total() == 1 and not claimed_state.consecutive_failures
+    return sum(_count_claims(claimed_state).values()) == 1 and not claimed_state.consecutive_failures
 
 
 def build_sample(
@@ -29,7 +29,13 @@ def build_sample(
     lease = outcomes[0].lease
     endpoint = outcomes[0].endpoint
     claimed = _count_claims(endpoint.state)
-    still_open = claimed & (_count_claims(state) - finished)
+    open_count = sum(claimed.values())
+    unrecorded = _count_claims(state)
+    still_open = {
+        token: min(count, max(0, unrecorded.get(token, 0) - finished.get(token, 0)))
+        for token, count in claimed.items()
+    }
+    still_open_count = sum(still_open.values())
     seconds = max(attempt.result.duration_ms for attempt in outcomes) / 1000
     if endpoint.sends_batches:
         # A batch counts as one request, whose events finish at the same time.
@@ -46,9 +52,9 @@ def build_sample(
         size=size,
         has_success=any(attempt.result.ok for attempt in outcomes),
         seconds=seconds,
-        open_count=claimed.total(),
-        finished_count=max(size, claimed.total() - still_open.total()),
-        overtaken_count=still_open.total() - still_open[lease.token.hex],
+        open_count=open_count,
+        finished_count=max(size, open_count - still_open_count),
+        overtaken_count=still_open_count - still_open.get(lease.token.hex, 0),
         success_count=(state.delivered - endpoint.state.delivered) / events_per_request,
         claimed_limit=endpoint.state.window,
         consecutive_failures=state.consecutive_failures + size if have_all_failed else 0,
@@ -59,5 +65,5 @@ def build_sample(
     )
 
 
-def _count_claims(state: EndpointState) -> Counter[str]:
-    return Counter({token: count for token, (_, count) in (state.claims or {}).items()})
+def _count_claims(state: EndpointState) -> dict[str, int]:
+    return {token: count for token, (_, count) in (state.claims or {}).items()}

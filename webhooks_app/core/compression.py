@@ -63,6 +63,11 @@ _HEADERS_DICTIONARY: Final = (
     b'["Cross-Origin-Opener-Policy", "same-origin"]]'
 )
 
+_idle_compressors: Final[dict[bytes, list[zstd.ZstdCompressor]]] = {
+    _BODY_DICTIONARY: [],
+    _HEADERS_DICTIONARY: [],
+}
+
 
 class UndecodableError(ValueError):
     """A stored value is damaged, or this process cannot read its format. The message contains no data."""
@@ -128,11 +133,24 @@ def _load_dictionary(content: bytes) -> zstd.ZstdDict:
 
 
 def _compress(data: bytes, dictionary: bytes) -> bytes:
+    # Creating a compressor takes longer than compressing a small value. Threads do not share one, because a
+    # forked process could inherit it while it is locked.
+    idle = _idle_compressors[dictionary]
+    try:
+        compressor = idle.pop()
+    except IndexError:
+        compressor = _create_compressor(dictionary)
+    frame = compressor.compress(data, compressor.FLUSH_FRAME)
+    idle.append(compressor)
+    return frame
+
+
+def _create_compressor(dictionary: bytes) -> zstd.ZstdCompressor:
     options: dict[int, int] = {
         zstd.CompressionParameter.compression_level: _LEVEL,
         zstd.CompressionParameter.checksum_flag: 1,
     }
-    return zstd.compress(data, options=options, zstd_dict=_load_dictionary(dictionary).as_digested_dict)
+    return zstd.ZstdCompressor(options=options, zstd_dict=_load_dictionary(dictionary).as_digested_dict)
 
 
 def _decompress(frame: bytes, dictionary: bytes, *, max_bytes: int) -> bytes:

@@ -93,6 +93,7 @@ ROWS = {
     "pull": Row("pulling", "compare_with_push", in_quick=False),
     "pull_view": Row("pulling", "compare_with_view", in_quick=False),
     "disk_growth": Row("storage", "measure_steady_state", in_quick=False),
+    "event_sizes": Row("storage", "compare_sizes", in_quick=False),
     "large_backlog": Row("cost", "large_backlog", in_quick=False),
     "four_hanging": Row("neighbours", "four_hanging"),
     "neighbours": Row("neighbours", "latency_with_hanging_endpoints"),

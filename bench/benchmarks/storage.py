@@ -7,6 +7,7 @@ from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
+from itertools import batched, islice
 from typing import Any
 
 from django.db import connection, transaction
@@ -16,6 +17,7 @@ from bench import filling, sample, workload
 from bench.benchmarks import Run
 from bench.results import Result, at_most
 from bench.stage import Stage
+from bench.usage import cpu_per_event
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.events import emit, emit_many
 from webhooks_app.models import Attempt, OutboxEntry, OwnerSequence, Tenant
@@ -31,6 +33,8 @@ PRUNES_PER_PERIOD = 10
 # With the default `max_wal_size`, PostgreSQL starts a checkpoint after about 530 MB. `prune_backlog` divides
 # that by a million, and multiplies it by the number of its events.
 WAL_BYTES_PER_CHECKPOINT_AND_EVENT = 530
+ROUNDS = 20  # How often the two sides of a comparison alternate.
+LARGE_EVENT_LINES = 2_200  # About 200 kB.
 _ID_CHARACTERS = string.ascii_letters + string.digits
 
 
@@ -78,6 +82,56 @@ def _run_periods(run: Run, kept_events: int, *, has_endpoints: bool) -> dict[str
             "wal_kb": round(wal_bytes / kept_events / 1000, 2),
             "owner_bytes": round(counter_bytes / OwnerSequence.objects.count()),
         }
+
+
+def compare_sizes(run: Run) -> Iterator[Result]:
+    """Measure what a delivered event of each size costs until it is pruned, and what pruning it costs."""
+    payloads = workload.build_payloads()
+    large_lines = [line for lines in payloads for line in lines][:LARGE_EVENT_LINES]
+    for name, count, choices in (
+        ("small", run.size(6_000, 1_000), None),
+        ("realistic", run.size(4_000, 1_000), payloads),
+        ("large", run.size(500, 100), [large_lines]),
+    ):
+        generator = random.Random(3)
+        events = list(islice(_iter_events(), count))
+        if choices is not None:
+            events = [
+                event | {"data": {"lines": generator.choice(choices)}, "owner": None} for event in events
+            ]
+        yield Result(f"event_sizes_{name}", _measure_events(run, events))
+
+
+def _measure_events(run: Run, events: list[dict[str, Any]]) -> dict[str, float]:
+    """Emit each event in its own transaction while a worker runs, and then prune them all."""
+    with run.stage() as stage:
+        _add_endpoints(stage)
+        stage.start_worker(is_standalone=True)
+        before = read_table_sizes()
+        wal_before = _read_wal_position()
+        meter = stage.meter()
+        with _frequent_autovacuum():
+            emitter_seconds = 0.0
+            for chunk in batched(events, len(events) // ROUNDS, strict=True):
+                started_at = time.thread_time()
+                for event in chunk:
+                    with transaction.atomic():
+                        emit(**event)
+                emitter_seconds += time.thread_time() - started_at
+                stage.wait(stage.is_idle, progress=stage.receiver.count)
+                run.pause()
+        growth = Counter(read_table_sizes()) - Counter(before)
+        del growth[COUNTERS]
+        metrics = {
+            **cpu_per_event(meter.used(), emitter_seconds, len(events)),
+            "kb": round(growth.total() / len(events) / 1000, 2),
+            "wal_kb": round((_read_wal_position() - wal_before) / len(events) / 1000, 2),
+        }
+        filling.analyze()
+        meter = stage.meter()
+        pruned_count = prune(now=timezone.now() + RETENTION).events
+        used = meter.used()
+    return metrics | {"prune_cpu_ms": round((used["bench"] + used["postgres"]) / pruned_count * 1000, 3)}
 
 
 def _exhaust_retries(run: Run) -> dict[str, float]:

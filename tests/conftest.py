@@ -12,6 +12,7 @@ from django.db import connections
 from django.urls import get_resolver
 
 from tests.support.plugins import network
+from webhooks_app.runtime.imports import resolve_lazy_imports
 
 pytest_plugins = [
     "tests.support.plugins.table_bloat",
@@ -82,6 +83,12 @@ def loaded_urlconf() -> object:
     """Import the URLconf and the middleware before a test hides the auth app with `available_apps`."""
     import_module("django.contrib.auth.middleware")
     return get_resolver().url_patterns
+
+
+@pytest.fixture(scope="session", autouse=True)
+def resolved_imports(loaded_urlconf: object) -> None:
+    """Resolve the lazy imports, because one that a test resolved could keep that test's mock."""
+    resolve_lazy_imports()
 
 
 @pytest.fixture(scope="session")

@@ -15,6 +15,8 @@ import importlib
 import itertools
 import os
 import signal
+import sys
+import threading
 import time
 from collections.abc import Callable
 from datetime import timedelta
@@ -30,8 +32,22 @@ class FaultError(RuntimeError):
     """Raised by a fault whose action is "raise"."""
 
 
+class ImportLog:
+    """A finder that only notes each module that one of the app's threads imports."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def find_spec(self, name: str, *_: object) -> None:
+        if threading.current_thread().name.startswith("webhooks"):
+            with self._path.open("a") as log:
+                log.write(f"{name}\n")
+
+
 def apply(chosen: Choice) -> None:
     """Set constants and faults in this process."""
+    if path := os.environ.get("IMPORT_LOG"):
+        sys.meta_path.insert(0, ImportLog(Path(path)))
     for dotted_path, value in chosen.constants.items():
         module, name = _place(dotted_path)
         old = getattr(module, name)

@@ -13,7 +13,7 @@ import pytest
 from tests.support.databases import made
 from tests.support.net.receiver import Receiver
 
-from .host import CommandFailed, Host, uv
+from .host import Host, uv
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
@@ -82,12 +82,6 @@ def test_cutover_and_rollback(wheel: Path, postgres_url: str, stack: ExitStack):
     assert "Already imported: 3." in host.manage("webhooks_import", "django-webhook")
     host.shell(CHANGE_CONTRACT)
     assert take_verified_requests(receiver) == original
-
-    # An installation that ignores the package's requirements can have both senders.
-    uv("pip", "install", "--python", host.python, "django-model-utils", cwd=host.folder)
-    uv("pip", "install", "--python", host.python, "--no-deps", "django-webhook==0.0.15", cwd=host.folder)
-    with pytest.raises(CommandFailed, match="would arrive twice"):
-        host.manage("check", SENDER="django_webhook webhooks_app")
 
     deploy(host, "django_webhook", "django-webhook==0.0.15")
     host.shell(CHANGE_CONTRACT)

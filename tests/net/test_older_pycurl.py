@@ -1,4 +1,4 @@
-"""The app works with the pycurl that a project has pinned."""
+"""The versions of pycurl and libcurl that the app uses, and the connections that it keeps open."""
 
 import os
 from contextlib import closing
@@ -14,9 +14,10 @@ from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transport import get_curl_problem, uses_curl
 
 
-def test_pycurl_without_a_required_option_is_not_used(monkeypatch):
-    monkeypatch.delattr(pycurl, "ACTIVESOCKET")
-    assert "7.48 or newer" in get_curl_problem.__wrapped__()
+@pytest.mark.parametrize("version", ["7.45.7", "7.48.0", "7.49.0"])
+def test_older_pycurl_is_not_used(monkeypatch, version):
+    monkeypatch.setattr(pycurl, "version", f"PycURL/{version} {pycurl.version.partition(' ')[2]}")
+    assert get_curl_problem.__wrapped__() == f"pycurl is {version}, and must be 7.49.1 or newer"
 
 
 def test_older_libcurl_is_not_used_with_a_certificate_directory(monkeypatch, tmp_path):
@@ -27,8 +28,7 @@ def test_older_libcurl_is_not_used_with_a_certificate_directory(monkeypatch, tmp
 
 
 @pytest.mark.parametrize("transport_to", ["curl"], indirect=True)
-def test_connections_are_reused_and_closed_without_the_close_callback(monkeypatch, serve, transport_to):
-    monkeypatch.setattr(curl, "USE_CLOSE_CALLBACK", False)
+def test_connections_are_reused_and_closed(serve, transport_to):
     keeping = serve(answers(OK))
     ending = serve(answers_once(OK))
     transport = transport_to(keeping, ending)
@@ -39,10 +39,7 @@ def test_connections_are_reused_and_closed_without_the_close_callback(monkeypatc
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_close_callback", [True, False])
-def test_timeout_over_http1_leaves_the_other_connections(monkeypatch, serve, authority, has_close_callback):
-    monkeypatch.setattr(curl, "USE_CLOSE_CALLBACK", has_close_callback and curl.USE_CLOSE_CALLBACK)
-
+def test_timeout_over_http1_leaves_the_other_connections(serve, authority):
     def behave(connection):
         while connection.read() != b"hang":
             connection.write(OK)

@@ -76,15 +76,9 @@ def test_a_healthy_installation():
     findings = list(run_diagnostics())
     assert {finding.level for finding in findings} == {Level.OK}
     subjects = ["settings", "database default", "broker", "master keys", "clock"]
-    subjects += ["transport", "DNS", "SSRF protection", "headers"]
+    subjects += ["transport", "DNS", "SSRF protection"]
     subjects += ["outbox default", "periodic sweep", "deliveries", "jobs", "disk space", "endpoints"]
     assert list(dict.fromkeys(finding.subject for finding in findings)) == subjects
-
-
-def test_a_python_that_is_slow_with_headers(monkeypatch):
-    timestamps = iter([0.0, 1.0])
-    monkeypatch.setattr(environment, "thread_time", lambda: next(timestamps))
-    assert "Update Python and Django" in worst("headers").fix
 
 
 def test_command_prints_findings_and_exits_with_zero():

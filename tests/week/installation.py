@@ -40,7 +40,7 @@ SETTINGS = {
     "PULL_IDLE_MINUTES": PULL_IDLE_PERIOD // timedelta(minutes=1),
 }
 # The doctor's checks of the settings, the machine and its servers are slow, and never change.
-SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection", "headers")
+SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection")
 PRUNE_INTERVAL = timedelta(hours=1)
 # Workers start a run that beat has missed after this time.
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 Variables = Mapping[ContextVar[Any], Any]
 
-_UNSET: Final = object()
+_UNSET: Final = sentinel("_UNSET")
 
 
 def capture_variables() -> Variables:

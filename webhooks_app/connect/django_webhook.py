@@ -3,7 +3,6 @@
 import json
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from importlib import metadata
 from typing import Any, Final
 
 from django.apps import apps
@@ -63,38 +62,28 @@ def connect_django_webhook_models(
     Args:
         models: The former value of `DJANGO_WEBHOOK["MODELS"]`. Model classes are also accepted.
         encoder: A JSON encoder or its dotted path. Defaults to `DJANGO_WEBHOOK["PAYLOAD_ENCODER_CLASS"]`.
-        fork: Whether the project used django-webhook2. By default, this is true if that package is installed
-            or `DJANGO_WEBHOOK` has one of its settings. Its serializer settings apply in either case.
+        fork: Whether the project used django-webhook2. By default, this is true if `DJANGO_WEBHOOK` has
+            one of its settings. Its serializer settings apply in either case.
         values: Further arguments of `connect_model()`.
 
     Raises:
-        ConfigurationError: A model or serializer is unknown, or django-webhook still sends its events.
+        ConfigurationError: A model or serializer is unknown.
     """
     old_settings = getattr(settings, "DJANGO_WEBHOOK", {})
-    still_connected_labels = (old_settings.get("MODELS") or ()) if apps.is_installed("django_webhook") else ()
     encoder_class = encoder or old_settings.get("PAYLOAD_ENCODER_CLASS", _Encoder)
     encoder_class = import_string(encoder_class) if isinstance(encoder_class, str) else encoder_class
-    is_fork = _is_fork_in_use(old_settings) if fork is None else fork
+    is_fork = bool(_FORK_SETTINGS & old_settings.keys()) if fork is None else fork
     options: dict[str, Any] = {"include_many_to_many": False}
     if is_fork:
         # A proxy or child model can have a serializer that hides more fields than the parent's.
         options |= {"include_proxies": False, "include_children": False}
     for model in map(_get_model, [models] if isinstance(models, str) else models):
-        if model._meta.label.lower() in map(str.lower, still_connected_labels):
-            raise ConfigurationError(
-                f"django-webhook also sends the events of {model._meta.label}, so they would arrive twice. "
-                'Remove "django_webhook" from INSTALLED_APPS.'
-            )
         events = {action: f"{model._meta.label}/{topic}" for action, topic in _TOPIC_BY_ACTION.items()}
         read = _get_configured_serializer(model, old_settings) or (
             _read_all_fields if is_fork else _read_editable_fields
         )
         serializer = partial(_serialize, read, encoder_class)
         connect_model(model, events=events, serializer=serializer, **(options | values))
-
-
-def _is_fork_in_use(old_settings: Mapping[str, Any]) -> bool:
-    return bool(_FORK_SETTINGS & old_settings.keys()) or any(metadata.distributions(name="django-webhook2"))
 
 
 def _get_configured_serializer(model: type[Model], old_settings: Mapping[str, Any]) -> Any:

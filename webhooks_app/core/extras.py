@@ -9,7 +9,7 @@ from typing import Final
 # The pip requirement of each extra.
 REQUIREMENTS: Final = {
     "aws": "botocore>=1.41,<2",
-    "curl": "pycurl>=7.48,<8",
+    "curl": "pycurl>=7.49.1,<8",
     "kafka": "kafka-python[crc32c,snappy,zstd]>=3.0.12,<3.1",
     "nats": "nats-py>=2.15,<2.18",
     "otel": "opentelemetry-api>=1.20,<2",

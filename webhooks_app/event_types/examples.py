@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
+lazy from rest_framework.utils.encoders import JSONEncoder
 
 from ..core.json.structures import to_builtins
 
@@ -18,6 +19,4 @@ def _encode(value: object) -> Any:
         return DjangoJSONEncoder().default(value)
     except TypeError:
         # Examples may also contain the types that only DRF can write, such as sets.
-        from rest_framework.utils.encoders import JSONEncoder
-
         return JSONEncoder().default(value)

@@ -23,7 +23,7 @@ SETTINGS = {
     "UNPROVEN_RATE_LIMIT": None,
 }
 # These checks are slow or use the machine's resolver.
-SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection", "headers")
+SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection")
 
 
 def get_owner_emails(endpoint):

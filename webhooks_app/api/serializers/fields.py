@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any, ClassVar, Final
 
 from django.utils import timezone
-from drf_spectacular.extensions import OpenApiSerializerFieldExtension
+from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
 from ...core.events.envelope import format_timestamp
@@ -66,6 +66,7 @@ class Number(_ExactTypeMixin, serializers.FloatField):
     default_error_messages: ClassVar = {"invalid": "Must be a number."}
 
 
+@extend_schema_field({"type": "object", "additionalProperties": {}})
 class Object(_ExactTypeMixin, serializers.JSONField):
     """Any JSON object."""
 
@@ -73,19 +74,9 @@ class Object(_ExactTypeMixin, serializers.JSONField):
     default_error_messages: ClassVar = {"invalid": "Must be a JSON object."}
 
 
+@extend_schema_field({"type": "object", "additionalProperties": {"type": "string"}})
 class StringMap(Object):
     """A JSON object with string values. The action that receives it validates its size and values."""
-
-
-class _ObjectSchema(OpenApiSerializerFieldExtension):  # type: ignore[no-untyped-call]
-    """Builds a new schema for each field, because drf-spectacular 0.27 modifies the one that it is given."""
-
-    target_class = Object
-    match_subclasses = True
-
-    def map_serializer_field(self, auto_schema: Any, direction: Any) -> dict[str, Any]:
-        values = {"type": "string"} if isinstance(self.target, StringMap) else {}
-        return {"type": "object", "additionalProperties": values}
 
 
 class Text(serializers.CharField):

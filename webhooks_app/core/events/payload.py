@@ -23,7 +23,7 @@ from .field_names import is_covered
 from .large_fields import OMITTED, read_omitted_paths
 
 # Marks a value that is removed completely.
-_REMOVED: Final = object()
+_REMOVED: Final = sentinel("_REMOVED")
 # The JSON of the scalars that disclose nothing.
 _EMPTY_SCALARS: Final = frozenset({b"null", b'""'})
 # The start of JSON text that can contain a field. Text that was encoded twice starts with a quote.

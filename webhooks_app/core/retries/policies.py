@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from itertools import accumulate
-from types import MappingProxyType
 from typing import Literal
 
 DAY = 86_400.0
@@ -256,6 +255,6 @@ QUICK = Policy(
     default_max_in_flight=1,
 )
 
-PRESETS: Mapping[str, Policy] = MappingProxyType(
+PRESETS: Mapping[str, Policy] = frozendict(
     {policy.name: policy for policy in (STANDARD, STRICT, EXPONENTIAL, QUICK)}
 )

@@ -1,16 +1,11 @@
 """Doctor checks for settings, master keys, the Celery broker, the HTTP transport, DNS and SSRF rules."""
 
-import platform
 import threading
 from collections.abc import Callable, Iterator
-from time import thread_time
 from typing import Any
 
-import django
 from django.conf import settings as django_settings
 from django.core.checks import ERROR, run_checks
-from django.http import parse_cookie
-from django.utils.http import parse_header_parameters
 
 from ...conf import current
 from ...core.addresses.ssrf import Refused, check_addresses, check_url
@@ -43,25 +38,6 @@ def check_settings() -> Iterator[Finding]:
         yield make_finding("settings", f"{each.msg} ({each.id})", each.hint or "")
     if not messages:
         yield ok("settings", "the system checks found no issues")
-
-
-# Headers that any client can send and that unpatched Python versions parse in quadratic time.
-SLOW_COOKIE = 'a="' + "\\" * 8_192 + '"'
-SLOW_CONTENT_TYPE = 'text/plain; a="' + ";" * 8_192
-MAX_HEADER_PARSE_SECONDS = 0.05
-
-
-def check_headers() -> Iterator[Finding]:
-    """Check for slow header parsing in this version of Python or Django (CVE-2024-7592, gh-136063)."""
-    started = thread_time()
-    parse_cookie(SLOW_COOKIE)
-    parse_header_parameters(SLOW_CONTENT_TYPE)
-    if thread_time() - started < MAX_HEADER_PARSE_SECONDS:
-        yield ok("headers", "known slow inputs are parsed quickly")
-    else:
-        versions = f"Python {platform.python_version()} with Django {django.get_version()}"
-        message = f"{versions} parses some headers very slowly, which allows denial of service"
-        yield warning("headers", message, "Update Python and Django to their latest patch releases.")
 
 
 def check_master_keys() -> Iterator[Finding]:

@@ -36,7 +36,7 @@ def host(wheel: Path, postgres_url: str, stack: ExitStack) -> Host:
         ANALYTICS_URL=analytics,
         BROKER_URL=stack.enter_context(started(Redis)).url,
     )
-    host.install(wheel, "gunicorn", "kombu[redis]", extras=ALL_EXTRAS, pins=lowest_versions())
+    host.install(wheel, "gunicorn", extras=ALL_EXTRAS, pins=lowest_versions())
     host.migrate("analytics")
     # From here on, the replica is a read-only copy that never catches up.
     source, copy = (url.rpartition("/")[2] for url in (primary, replica))

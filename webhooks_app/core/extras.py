@@ -16,7 +16,7 @@ REQUIREMENTS: Final = {
     "postgres": "psycopg[binary]>=3.3.6,<4",
     "prometheus": "prometheus-client>=0.15,<1",
     "pubsub": "pyjwt>=2.8,<3",
-    "rabbitmq": "amqp>=5.4,<6",
+    "rabbitmq": "amqp>=5.4.2,<6",
     "rfc9421": "http-message-signatures>=3,<4",
     "schemas": "jsonschema-rs>=0.35,<1",
 }

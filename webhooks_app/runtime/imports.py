@@ -8,7 +8,7 @@ from types import LazyImportType, ModuleType
 def resolve_lazy_imports(*, skipped: Iterable[str] = ()) -> list[ImportError]:
     """Resolve the lazy imports of the package's loaded modules, and of the modules that this loads.
 
-    Return the errors, such as those for the libraries of extras that are not installed.
+    Return the errors.
 
     Args:
         skipped: the modules and packages, such as "admin", whose own imports stay lazy.

@@ -14,9 +14,10 @@ from django.utils import timezone
 from tests.support.pages import rows
 from tests.support.pages.admin import list_url, listed, page_url
 from tests.support.plans import explained
+from webhooks_app import emit
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.admin import base, event_search
-from webhooks_app.models import ApiKey, AuditEntry, Endpoint, Event, Partner, Tenant
+from webhooks_app.models import ApiKey, AuditEntry, Endpoint, Event, OutboxEntry, Partner, Tenant
 
 pytestmark = pytest.mark.django_db
 MODELS = [
@@ -323,6 +324,22 @@ def test_lists_read_from_the_configured_database(boss: Client, settings: Any) ->
     settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
     response = boss.get(list_url("outboxentry"))
     assert "database=second" in response.content.decode()
+
+
+@pytest.mark.django_db(databases=["default", "second"])
+def test_entries_of_the_selected_outbox_are_shown_and_released(boss: Client, configure: Any) -> None:
+    configure(OUTBOX_DATABASES=["default", "second"])
+    for alias in ("default", "second"):
+        emit("order.paid", f"Stored in {alias}", using=alias, event_id=f"in-{alias}")
+        OutboxEntry.objects.using(alias).update(set_aside_at=rows.NOW)
+    entry = OutboxEntry.objects.using("second").get()
+    page = f"{list_url('outboxentry')}?database=second"
+    assert [event_id in boss.get(page).text for event_id in ("in-default", "in-second")] == [False, True]
+    detail = boss.get(page_url("outboxentry", entry.pk), {"_changelist_filters": "database=second"})
+    assert "Stored in second" in detail.text
+    boss.post(page, {"action": "release_selected", "_selected_action": [entry.pk]})
+    released = OutboxEntry.objects.filter(set_aside_at=None)
+    assert [released.using(alias).count() for alias in ("default", "second")] == [0, 1]
 
 
 MANY = """INSERT INTO webhooks_app_event (public_id, type, tenant_id, environment, subject, occurred_at,

@@ -47,8 +47,6 @@ def healthy(network: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A healthy installation: DNS works, the periodic sweep has run and loopback is blocked."""
     network(STATIC_HOSTS={}, ALLOW_NETWORKS=[])
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: ("93.184.216.34",))
-    for name in ("parse_cookie", "parse_header_parameters"):  # The tests may run on an unpatched Python.
-        monkeypatch.setattr(environment, name, len)
     monkeypatch.setattr(environment, "BROKER_TIMEOUT_SECONDS", TIMEOUT_SECONDS)
     PipelineLock.objects.create(name="tick", value=int(time.time()))
 

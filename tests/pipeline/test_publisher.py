@@ -242,7 +242,7 @@ def test_frozen_redis_blocks_publisher_only_briefly(transport: str):
 def other_app(monkeypatch: pytest.MonkeyPatch) -> celery.Celery:
     """Make another Celery app the current one."""
     other = celery.Celery("other", set_as_current=False)
-    monkeypatch.setattr(celery, "current_app", other)
+    monkeypatch.setattr(celery_queue, "current_app", other)
     return other
 
 

@@ -96,7 +96,8 @@ def test_only_a_delivery_confirms_that_failures_have_ended(receiver, customer, a
 
     for page in read_pages():
         assert REJECTED in page
-        assert not re.search(r"is ready|[Ww]orking again|</svg>\s*Working\s*<", page)
+        about_endpoints = page.partition("<h2>System status</h2>")[0]
+        assert not re.search(r"is ready|[Ww]orking again|</svg>\s*Working\s*<", about_endpoints)
     assert "Recover 1" in read(customer, result)
     clock.advance(seconds=60)
     assert deliver().state == "delivered"

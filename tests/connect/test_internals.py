@@ -129,9 +129,12 @@ def test_tied_callback_is_discarded_only_with_an_earlier_savepoint(transactional
     with transaction.atomic():
         earlier = connection.savepoint()
         is_registered = register_callback()
-        transactions.tie_last_callback_to_all_savepoints(connection)
+        rollbacks = []
+        transactions.tie_last_callback_to_all_savepoints(connection, rollbacks.append)
+        transaction.savepoint_commit(connection.savepoint())
         transaction.savepoint_rollback(connection.savepoint())
         assert is_registered()
+        assert rollbacks == [transactions.count_savepoints(connection)]
         transaction.savepoint_rollback(earlier)
         assert not is_registered()
 

@@ -3,6 +3,7 @@
 import random
 import sys
 import threading
+from contextlib import suppress
 from itertools import takewhile
 
 import pytest
@@ -321,3 +322,16 @@ def test_transactions_that_lock_their_lines_in_order_never_deadlock(tables):
     in_threads(*(lambda seed=seed: work(seed) for seed in range(4)))
     mirror = {data["id"]: {line["id"]: line["name"] for line in data["lines"]} for _, data in events()}
     assert mirror == {order.pk: dict(order.lines.values_list("id", "name")) for order in Order.objects.all()}
+
+
+def test_savepoints_add_no_callbacks(tables):
+    """Django visits every callback at each rollback, so more would make an import quadratic."""
+    connect(lambda order: order.name)
+    with transaction.atomic():
+        for number in range(30):
+            with suppress(KeyError), transaction.atomic():
+                Order.objects.create(name=str(number))
+                if number % 3 == 0:
+                    raise KeyError
+        assert len(connection.run_on_commit) == 1
+    assert events() == [("created", str(number)) for number in range(30) if number % 3]

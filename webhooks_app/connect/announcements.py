@@ -5,22 +5,20 @@ transaction, so the transaction's history cannot answer this.
 """
 
 from collections.abc import Hashable
-from itertools import count
+from dataclasses import dataclass, field
 from typing import Any
-from weakref import WeakValueDictionary
-
-from django.db import connections
+from weakref import ref
 
 from .bindings import Binding
+from .state import get_state
 
 
-class _Log(dict[Hashable, int]):
-    """The position of each row's last `deleted` event. Unlike a plain dictionary, it has weak references."""
+@dataclass
+class DeletionLog:
+    """The number of `deleted` events so far, and the position of each row's last one, starting at 0."""
 
-
-_positions = count()
-# A connection has a log only as long as an announcement refers to it.
-_logs: WeakValueDictionary[Any, _Log] = WeakValueDictionary()
+    count: int = 0
+    positions: dict[Hashable, int] = field(default_factory=dict)
 
 
 class Announcement:
@@ -28,15 +26,22 @@ class Announcement:
 
     def __init__(self, using: str) -> None:
         self._using = using
-        self._log = _logs.setdefault(connections[using], _Log())
-        self._position = next(_positions)
+        self._log = _find_log(using) or DeletionLog()
+        self._position = self._log.count
+        get_state(using).deletion_log = ref(self._log)
 
     def precedes_deleted_event(self, binding: Binding, pk: Any) -> bool:
         """Return whether the row's `deleted` event has been written since."""
-        return self._log.get(binding.identify_row(pk, self._using), -1) > self._position
+        return self._log.positions.get(binding.identify_row(pk, self._using), -1) >= self._position
 
 
 def log_deleted_event(binding: Binding, pk: Any, using: str) -> None:
     """Make a `deleted` event known to the current announcements."""
-    if (log := _logs.get(connections[using])) is not None:
-        log[binding.identify_row(pk, using)] = next(_positions)
+    if log := _find_log(using):
+        log.positions[binding.identify_row(pk, using)] = log.count
+        log.count += 1
+
+
+def _find_log(using: str) -> DeletionLog | None:
+    reference = get_state(using).deletion_log
+    return reference() if reference else None

@@ -4,13 +4,11 @@ from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
-
-from django.db import connections
 
 from ..db.schemas import get_active_tenant
 from .entries import Entry
 from .history import TransactionHistory
+from .state import get_state
 
 
 class Report(NamedTuple):
@@ -23,7 +21,6 @@ class Report(NamedTuple):
 # The key is the result of `Binding.identify_row()`.
 Reports = dict[Hashable, Report]
 
-_observers: WeakKeyDictionary[Any, list[Reports]] = WeakKeyDictionary()
 _uncommitted: TransactionHistory[tuple[Hashable, Report]] = TransactionHistory()
 
 
@@ -31,7 +28,7 @@ _uncommitted: TransactionHistory[tuple[Hashable, Report]] = TransactionHistory()
 def observe(using: str) -> Iterator[Reports]:
     """Return a dictionary that gets the last report of each row whenever a transaction is about to commit."""
     reports: Reports = {}
-    observers = _observers.setdefault(connections[using], [])
+    observers = get_state(using).observers
     observers.append(reports)
     try:
         yield reports
@@ -41,12 +38,12 @@ def observe(using: str) -> Iterator[Reports]:
 
 def note(entry: Entry, using: str) -> None:
     """Report a row's state, if anything observes the connection."""
-    if _observers.get(connections[using]):
+    if get_state(using).observers:
         key = entry.binding.identify_row(entry.pk, using)
         _uncommitted.add(using, None, (key, Report(replace(entry), get_active_tenant(using))))
 
 
 def publish(using: str) -> None:
     """Pass the reports of the current transaction to the observers, unless they were rolled back."""
-    for reports in _observers.get(connections[using], ()):
+    for reports in get_state(using).observers:
         reports.update(reversed(list(_uncommitted.newest_first(using, None))))

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache, wraps
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
 from django.db import connections, transaction
 
@@ -17,16 +16,13 @@ from ..db.broken_transactions import require_intact_transaction
 from . import changes
 from .history import is_in_transaction, simulate_transaction
 from .internals.transactions import Atomic, get_blocks, get_connection, is_opened_by_test_case
+from .state import get_state_of
 
 _BROKEN_BY_RECEIVER: Final = (
     "A signal receiver caught a database error, or broke the transaction in another way, so the write was "
     "rolled back. The receiver ran before connect_model() could commit the row with its event. To keep the "
     "row, give the receiver's query its own transaction.atomic() block, and catch the error outside it."
 )
-
-# The position of the block that defers among each connection's atomic blocks. An `Atomic` instance cannot
-# hold this state, because all calls of a decorated function share it.
-_depths: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
 
 
 @cache
@@ -43,8 +39,7 @@ def _wrap_enter(enter: Callable[[Any], None]) -> Callable[[Any], None]:
         is_outermost = not (is_opened_by_test_case(atomic) or is_in_transaction(connection.alias))
         enter(atomic)
         if is_outermost:
-            _depths[connection] = len(get_blocks(connection))
-            changes.start_deferring(connection.alias)
+            changes.start_deferring(connection.alias, len(get_blocks(connection)))
 
     return enter_and_defer
 
@@ -53,8 +48,8 @@ def _wrap_exit(leave: Callable[..., None]) -> Callable[..., None]:
     @wraps(leave)
     def record_and_leave(atomic: Any, exc_type: Any, exc_value: Any, traceback: Any) -> None:
         connection = get_connection(atomic)
-        if _depths.get(connection) == len(get_blocks(connection)):
-            del _depths[connection]
+        deferral = get_state_of(connection).deferral
+        if deferral and deferral.depth == len(get_blocks(connection)):
             try:
                 changes.stop_deferring(connection.alias, is_committing=exc_type is None)
             except BaseException:

@@ -17,7 +17,7 @@ from django.test import AsyncClient, TestCase
 from django.urls import path
 from django.utils import timezone
 
-from tests.support.connect.model_events import connect, count_queries, events, names
+from tests.support.connect.model_events import connect, count_queries, events, names, update_with_sql
 from tests.support.connect.models import Invoice, Order, Page, Tag
 from tests.support.pipeline.driving import in_threads
 from tests.support.timeouts import TIMEOUT_SECONDS
@@ -304,7 +304,7 @@ def test_save_does_not_hide_a_waiting_change_whose_earlier_state_is_unknown(tabl
         include_previous=True,
     )
     with transaction.atomic():
-        Order.objects.update(total=5)
+        update_with_sql(Order, total=5)
         order.refresh_from_db()
         post_save.send(Order, instance=order, created=False)
         rename(order, name)
@@ -417,21 +417,25 @@ def test_capture_inside_a_block_has_the_events_of_its_own_saves(tables):
 
 
 @pytest.mark.slow
-def test_atomic_is_wrapped_only_if_a_model_is_connected():
+def test_django_is_wrapped_once_and_only_if_a_model_is_connected():
     program = """
-import django
+import django, inspect
+from django.db.models import QuerySet
 from django.db.models.deletion import Collector
 from django.db.transaction import Atomic
 def list_methods():
-    return [Atomic.__enter__, Atomic.__exit__, Collector.delete]
+    return [Atomic.__enter__, Atomic.__exit__, Collector.delete, QuerySet.update, QuerySet.bulk_create]
 originals = list_methods()
 django.setup()
 from django.contrib.auth.models import Group, User
 from webhooks_app import connect_model, testing
 assert list_methods() == originals
-for model in (Group, User):
-    connect_model(model, events={"updated": "row.updated"}, serializer=str)
-    assert [method.__wrapped__ for method in list_methods()] == originals
+connect_model(Group, events={"updated": "row.updated"}, serializer=str)
+wrappers = list_methods()
+assert [inspect.unwrap(method) for method in wrappers] == [inspect.unwrap(method) for method in originals]
+assert set(wrappers).isdisjoint(originals)
+connect_model(User, events={"updated": "row.updated"}, serializer=str)
+assert list_methods() == wrappers
 """
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "tests.settings"}
     result = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True)

@@ -1,6 +1,6 @@
 """Each cell of the grid has the outcome that it had in the previous release.
 
-To change an outcome deliberately, add the cell and its new events to `REPORTED_FAULTS`.
+To change an outcome deliberately, add the cell and its new outcome to `REPORTED_FAULTS`.
 
 The tests run a sample. Set GRID=full to run every cell, which takes a few minutes.
 """
@@ -12,14 +12,28 @@ from itertools import cycle
 import pytest
 
 from tests.connect.grid.cells import CELLS, SUPPRESSIONS
-from tests.connect.grid.records import Outcome, read_record, run_cells
+from tests.connect.grid.records import read_record, run_cells
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
 IS_FULL = os.environ.get("GRID") == "full"
 SAMPLE_SIZE = 800
-# The events of the cells that differ from the previous release.
-REPORTED_FAULTS = {}
+CLEARED_KEY_EVENTS = {
+    "serializer": ["updated", "acme", {"name": "old", "related": None}],
+    "children": ["updated", "acme", {"name": "old", "related": None}],
+    "condition": ["deleted", "acme", {"name": "old"}],
+}
+# The outcomes of the cells that differ from the previous release. `SET_NULL` emits without `related`.
+REPORTED_FAULTS = {
+    cell: outcome._replace(events=[CLEARED_KEY_EVENTS[cell.reader], *outcome.events])
+    for cell, outcome in read_record().items()
+    if cell.relation in ("foreign key", "one-to-one")
+    and cell.state in ("deleted", "deleted by a query")
+    and cell.operation != "create"
+    and cell.caller == "autocommit"
+    and cell.reader in CLEARED_KEY_EVENTS
+    and "related" not in cell.options
+}
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +45,7 @@ def outcomes():
 
 @pytest.fixture(scope="module")
 def record():
-    return read_record() | {cell: Outcome(None, events) for cell, events in REPORTED_FAULTS.items()}
+    return read_record() | REPORTED_FAULTS
 
 
 def test_every_cell_has_its_recorded_outcome(outcomes, record):

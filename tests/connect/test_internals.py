@@ -58,7 +58,8 @@ def test_newest_tested_version_is_the_installed_one():
 def test_no_other_module_uses_these_members():
     members = re.compile(
         r"\.(run_on_commit|savepoint(_ids|_state)?|atomic_blocks|_from_testcase|_live_receivers|receivers\b"
-        r"|fields_cache|_db|get_compiler)\b(?! import)|\bargs\["
+        r"|fields_cache|_db|get_compiler|_chain|_hints|_insert|_result_cache|fast_deletes|field_updates)"
+        r"\b(?! import)|\bargs\["
     )
     paths = Path(internals.__file__).parents[1].glob("*.py")
     assert [path.name for path in paths if members.search(path.read_text())] == []
@@ -226,6 +227,18 @@ def test_collector_has_the_instances_and_reverses_them_after_the_deletion(tables
     assert set(models.get_collected(collector)[Line]) == set(lines)
     collector.delete()
     assert sent == ["a", "b", "b", "a"]
+
+
+def test_bulk_create_calls_the_insert_method_for_each_batch(tables):
+    batches = []
+
+    def around(insert, instances, **options):
+        batches.append(len(instances))
+        assert {"fields", "on_conflict", "update_fields", "unique_fields"} <= options.keys()
+        return insert(instances, **options)
+
+    models.intercept_inserts(Tag.objects.all(), around).bulk_create([Tag(), Tag(), Tag()], batch_size=2)
+    assert (batches, Tag.objects.count()) == ([2, 1], 3)
 
 
 def test_relations_are_cached_by_accessor_name(tables):

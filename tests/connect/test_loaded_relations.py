@@ -10,7 +10,7 @@ from django.db.models import prefetch_related_objects
 from django.db.models.signals import post_delete, post_save
 from django.test.utils import CaptureQueriesContext
 
-from tests.support.connect.model_events import connect, events, updates
+from tests.support.connect.model_events import connect, events, update_with_sql, updates
 from tests.support.connect.models import Coupon, Gift, Invoice, Line, Note, Order, Remark, RushOrder, Tracker
 from webhooks_app.models import OutboxEntry
 
@@ -136,7 +136,7 @@ def move_invoice(order):
     [
         (["invoice"], lambda order: order.invoice.delete()),
         (["invoice"], lambda order: Invoice.objects.all().delete()),
-        (["invoice"], lambda order: Invoice.objects.update(order=Order.objects.bulk_create([Order()])[0])),
+        (["invoice"], lambda order: update_with_sql(Invoice, order_id=Order.objects.create().pk)),
         ([], lambda order: (order.invoice.delete(), order.refresh_from_db())),
         ([], move_invoice),
     ],

@@ -15,7 +15,7 @@ from django.db.models.signals import m2m_changed, pre_save
 from django.test import Client
 from rest_framework.serializers import ModelSerializer
 
-from tests.support.connect.model_events import connect, events, names, tags, updates
+from tests.support.connect.model_events import connect, events, names, tags, update_with_sql, updates
 from tests.support.connect.models import (
     Base,
     Gift,
@@ -159,7 +159,7 @@ def test_data_of_a_new_tenant_does_not_reach_the_previous_one(tags: list[Tag]):
     with transaction.atomic():
         order = Order.objects.create(name="old")
         emit("order.placed", {})
-        Order.objects.update(name="new")
+        update_with_sql(Order, name="new")
         order.tags.add(tags[0])
     assert events() == [("created", ""), ("order.placed", {}), ("updated", "a")]
     assert OutboxEntry.objects.get(type="updated").tenant_id == "new"
@@ -248,13 +248,15 @@ def test_signal_from_a_third_party_manager_outside_a_transaction(tags: list[Tag]
     assert events() == [("updated", "a")]
 
 
-def test_fixtures_emit_nothing(db: None):
+def test_fixtures_emit_nothing_but_later_changes_do(db: None):
     connect(names("permissions"), Group)
     fields = {"name": "g", "permissions": [Permission.objects.earliest("pk").pk]}
     for row in serializers.deserialize("python", [{"model": "auth.group", "pk": 1, "fields": fields}]):
         row.save()
     assert Group.objects.get().permissions.exists()
     assert events() == []
+    row.object.permissions.clear()
+    assert events() == [("updated", "")]
 
 
 def test_code_outside_the_project_can_save(transactional_db: None, client: Client):

@@ -16,7 +16,7 @@ from tests.support.connect.models import Coupon, Gift, Line, Order, RushOrder, T
 from tests.support.pipeline.driving import in_threads
 from tests.support.pipeline.fixtures import until
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import emit, emit_model_events
+from webhooks_app import emit
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["until"]
@@ -73,7 +73,6 @@ class Program:
     def __init__(self, seed):
         self.random = random.Random(seed)
         self.depth = 0
-        self.uses_bulk = True
         self.renames_tags = False
 
     def pick(self, model):
@@ -114,19 +113,13 @@ class Program:
             coupon.delete,
             order.delete,
             Order.objects.filter(total=self.number()).delete,
+            lambda: Order.objects.filter(pk__gte=order.pk).update(total=self.number()),
         ]
         if self.renames_tags:
             writes.append(lambda: save(tag, name=str(self.number() % 2)))
-        if self.uses_bulk:
-            writes.append(lambda: self.update_in_bulk(order))
         if line:
             writes += [line.delete, lambda: save(line, order=order), lambda: save(line, name="edited")]
         return writes
-
-    def update_in_bulk(self, order):
-        rows = Order.objects.filter(pk__gte=order.pk)
-        rows.update(total=self.number())
-        emit_model_events(rows)
 
     def receive(self, signal, instance, **_):
         if self.depth >= 2 or self.random.random() < 0.7:
@@ -179,7 +172,6 @@ def save(row, fields=None, **values):
 @pytest.mark.parametrize("related", [["lines"], ["lines__name", "tags__name"]], ids=["rows", "fields"])
 def test_random_programs(tables, listen, related, options, seed):
     program = Program(seed)
-    program.uses_bulk = not options
     program.renames_tags = "tags__name" in related
     connect_orders(related, **options)
     for sender in (Order, RushOrder, Gift, Line):

@@ -19,7 +19,7 @@ from factory.django import mute_signals
 from rest_framework import serializers
 from rest_framework.renderers import JSONRenderer
 
-from tests.support.connect.model_events import connect, count_queries, events, tags, updates
+from tests.support.connect.model_events import connect, count_queries, events, tags, update_with_sql, updates
 from tests.support.connect.models import Gift, Line, Order, Payment, RushOrder, Tag
 from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app import emit_model_events, has_subscribers
@@ -394,10 +394,10 @@ def test_boolean_differs_from_a_number(tables, compared, old, new):
 
 
 def test_events_for_a_queryset(tables):
-    connect(name_and_total, only_if_changed=True, condition=lambda order: order.name != "private")
     Order.objects.bulk_create([Order(name="a"), Order(name="private")])
+    connect(name_and_total, only_if_changed=True, condition=lambda order: order.name != "private")
     emit_model_events(Order.objects.all(), "created")
-    Order.objects.update(total=1)
+    update_with_sql(Order, total=1)
     emit_model_events(Order.objects.order_by("pk")[:2])
     assert events() == [("created", {"name": "a", "total": 0}), ("updated", {"name": "a", "total": 1})]
     with pytest.raises(ConfigurationError, match="Tag is not connected"):

@@ -25,6 +25,7 @@ from tests.support.connect.models import (
     Tag,
     Tracker,
 )
+from webhooks_app import suppress_model_events
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["tags"]
@@ -295,10 +296,12 @@ def test_model_of_another_database_is_still_read_there(tables):
 def test_post_save_signal_from_the_project(tables, block, details):
     connect(lambda order: order.name)
     with block():
-        (order,) = Order.objects.bulk_create([Order(name="a")])
+        with suppress_model_events():
+            (order,) = Order.objects.bulk_create([Order(name="a")])
         post_save.send(Order, instance=order, created=True, **details)
     with block():
-        Order.objects.update(name="b")
+        with suppress_model_events():
+            Order.objects.update(name="b")
         post_save.send(Order, instance=order, created=False, **details)
         post_save.send(Order, instance=order, created=False, raw=True, **details)
     assert events() == [("created", "a"), ("updated", "b")]

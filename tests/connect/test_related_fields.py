@@ -105,8 +105,8 @@ def test_value_that_a_receiver_stores_after_the_write(coupon, listen):
 
 
 def test_value_that_a_field_sets(coupon):
-    connect(lambda order: {"at": order.coupon.used_at.year}, related=["coupon__used_at"], **PREVIOUS)
     Coupon.objects.update(used_at="2001-06-01T00:00Z")
+    connect(lambda order: {"at": order.coupon.used_at.year}, related=["coupon__used_at"], **PREVIOUS)
     coupon.refresh_from_db()
     coupon.save()
     assert [data["_previous"] for data in updates()] == [{"at": 2001}] * 3

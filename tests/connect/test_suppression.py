@@ -9,7 +9,7 @@ from asgiref.sync import async_to_sync
 from django.db import connections, transaction
 from django.db.models.signals import post_save
 
-from tests.support.connect.model_events import connect, events, names
+from tests.support.connect.model_events import connect, events, names, update_with_sql
 from tests.support.connect.models import Coupon, Gift, Line, Order, RushOrder, Tag
 from webhooks_app import emit, emit_model_events, suppress_model_events
 from webhooks_app.exceptions import ConfigurationError
@@ -110,7 +110,7 @@ def test_save_keeps_its_event_if_its_receiver_saves_silently(listen, last):
 @pytest.mark.parametrize(
     "options", [{"only_if_changed": True}, {"condition": lambda order: order.name != "a"}]
 )
-def test_later_save_has_the_same_events_as_after_an_update(options):
+def test_later_save_has_the_same_events_as_after_raw_sql(options):
     def write_silently(order):
         with suppress_model_events():
             rename(order, "b")
@@ -125,7 +125,7 @@ def test_later_save_has_the_same_events_as_after_an_update(options):
         return events()[count:]
 
     connect(get_name, **options)
-    expected = list_events(lambda order: Order.objects.filter(pk=order.pk).update(name="b"))
+    expected = list_events(lambda _: update_with_sql(Order, name="b"))
     assert list_events(write_silently) == expected != []
 
 

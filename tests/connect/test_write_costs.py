@@ -120,7 +120,8 @@ def test_deleting_the_lines_takes_a_fixed_number_of_queries(tables, size):
 def test_deleting_an_order_takes_no_query_for_each_line_or_option(tables, delete, size):
     def count():
         order, lines = prepare_order(size)
-        Option.objects.bulk_create(Option(line=line) for line in lines)
+        with suppress_model_events():
+            Option.objects.bulk_create(Option(line=line) for line in lines)
         return count_queries(lambda: delete(order))
 
     unconnected = count()

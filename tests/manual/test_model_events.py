@@ -116,6 +116,16 @@ def test_bulk_update_emits_for_the_changed_rows(connected, run_example, shop, cu
     ]
 
 
+def test_raw_sql_is_reported(connected, run_example, shop, customer, deliver):
+    order = shop.Order.objects.create(customer=customer, total="1.25")
+    shop.Order.objects.create(customer=customer, total=2)
+    deliver()
+    run_example("howto/model-events.md", "def round_totals").round_totals()
+    assert [(name, data["id"], data["total"]) for name, data in deliver()] == [
+        ("order.updated", order.pk, "1.00")
+    ]
+
+
 def test_remote_change_is_not_sent_back(connected, run_example, shop, customer, deliver):
     order = shop.Order.objects.create(customer=customer)
     deliver()

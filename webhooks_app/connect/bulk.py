@@ -1,4 +1,4 @@
-"""Emit the events of connected rows that were written without model signals."""
+"""Emit the events of connected rows that were written without the ORM."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from django.db.models import QuerySet
 from ..exceptions import ConfigurationError
 from . import changes
 from .bindings import CREATED, UPDATED, get_bindings, select_bindings
-from .instances import lock_row
+from .instances import lock_rows
 from .internals.models import get_chosen_database
 from .recording import Change
 
@@ -16,7 +16,7 @@ from .recording import Change
 def emit_model_events(queryset: QuerySet[Any], action: str = UPDATED) -> None:
     """Emit a connected model's event for each row of `queryset`, with the stored values.
 
-    Call this after `update()`, `bulk_create()` or `bulk_update()`, in the same transaction.
+    Call this after raw SQL has written them, in the same transaction.
 
     Args:
         action: "created" or "updated".
@@ -37,9 +37,7 @@ def emit_model_events(queryset: QuerySet[Any], action: str = UPDATED) -> None:
     using = get_chosen_database(queryset) or router.db_for_write(model)
     with transaction.atomic(using=using):
         for binding, _ in bindings:
-            # Locking in a fixed order prevents deadlocks between two calls.
-            for pk in sorted(
-                set(queryset.using(using).values_list(binding.model._meta.pk.attname, flat=True))
-            ):
-                lock_row(binding.model, pk, using)
+            pks = sorted(set(queryset.using(using).values_list(binding.model._meta.pk.attname, flat=True)))
+            lock_rows(binding.model, pks, using)
+            for pk in pks:
                 changes.enqueue(Change(binding, pk, action, is_explicit=True), using)

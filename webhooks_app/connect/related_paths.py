@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 from django.db.models import ForeignObjectRel, ManyToOneRel, Model
 
 from ..exceptions import ConfigurationError
-from .relations import LinkWatch, RowWatch, Watch, get_concrete_model, is_updated_by_deletion
+from .relations import LinkWatch, RowWatch, Watch, get_concrete_model, list_compared_fields
 
 
 class _Path(NamedTuple):
@@ -34,19 +34,48 @@ def build_watches(model: type[Model], related: Sequence[str], tenant: Any) -> li
     watches = _build_watches(paths, lead_to_tenant=tenant is not None and tenant_path is None)
     for watch in _build_watches([tenant_path] if tenant_path else [], lead_to_tenant=True):
         watches.append(replace(cast("RowWatch", watch), is_for_tenant=True))
-    return [*watches, *(_watch_updated_keys(tenant_path) if tenant_path else [])]
+    own_row = RowWatch(get_concrete_model(model), "", leads_to_tenant=tenant is not None)
+    return [*watches, *(parent for watch in (own_row, *watches) for parent in _watch_parents(watch))]
 
 
-def _watch_updated_keys(tenant_path: _Path) -> Iterator[RowWatch]:
-    """Watch the deletions that change a key on the way to the tenant, as with `SET_NULL`."""
-    prefix = ""
-    for key in (*tenant_path.relations, tenant_path.field):
-        prefix = f"{prefix}{key.name}__"
-        if is_updated_by_deletion(key):
-            model = get_concrete_model(key.remote_field.model)
-            yield RowWatch(
-                model, prefix, includes_saves=False, updated_key=key, leads_to_tenant=True, is_for_tenant=True
-            )
+def _watch_parents(watch: Watch) -> Iterator[RowWatch]:
+    """Watch the tables that a model inherits, because they can be written without it."""
+    if not isinstance(watch, RowWatch):
+        return
+    for link in watch.model._meta.concrete_fields:
+        if link.remote_field and link.remote_field.parent_link:
+            parent = get_concrete_model(link.remote_field.model)
+            columns = frozenset(parent._meta.local_concrete_fields)
+            if fields := columns & (list_compared_fields(watch) or columns):
+                yield replace(
+                    watch,
+                    model=parent,
+                    prefix=f"{watch.prefix}{link.name}__",
+                    foreign_key=None,
+                    fields=fields,
+                    keys=frozenset({parent._meta.pk}),
+                    child=watch.model,
+                )
+
+
+def parse_ignored_fields(model: type[Model], paths: Sequence[str]) -> frozenset[Any]:
+    """Return the fields that the argument `ignore_in_bulk` names.
+
+    Raises:
+        ConfigurationError: The argument is invalid.
+    """
+    if isinstance(paths, str) or not all(isinstance(path, str) for path in paths):
+        raise ConfigurationError('ignore_in_bulk must be a list of field names, such as ["view_count"].')
+    fields = set()
+    for path in paths:
+        relations, _, name = path.rpartition("__")
+        table = _parse_path(model, relations).relations[-1].related_model if relations else model
+        columns = [key for key in table._meta.concrete_fields if name in (key.name, key.attname)]
+        if not columns:
+            names = ", ".join(sorted(key.name for key in table._meta.concrete_fields))
+            raise ConfigurationError(f"{table.__name__} has no field {name!r}. Its fields are: {names}.")
+        fields.add(columns[0])
+    return frozenset(fields)
 
 
 def _parse_tenant_path(model: type[Model], tenant: Any) -> _Path | None:
@@ -95,7 +124,7 @@ def _parse_path(model: type[Model], path: str) -> _Path:
     names = path.split("__")
     for position, name in enumerate(names, start=1):
         accessors: dict[str, Any] = {
-            _get_accessor(field): field
+            get_accessor(field): field
             for field in model._meta.get_fields()
             if field.related_model is not None
         }
@@ -115,7 +144,8 @@ def _parse_path(model: type[Model], path: str) -> _Path:
     return _Path(relations)
 
 
-def _get_accessor(relation: Any) -> str:
+def get_accessor(relation: Any) -> str:
+    """Return the name of the attribute through which a row reaches a relation."""
     return str(relation.get_accessor_name() if isinstance(relation, ForeignObjectRel) else relation.name)
 
 
@@ -131,15 +161,15 @@ def _build_row_watch(route: list[Any], prefix: str, paths: list[_Path]) -> RowWa
         fields = set()
         keys = set()
     else:
-        keys = {model._meta.pk, *_split_keys(relation)[1]}
+        keys = {model._meta.pk, *split_keys(relation)[1]}
         for path in passing:
             if path.relations != route:
-                keys.update(_split_keys(path.relations[len(route)])[0])
+                keys.update(split_keys(path.relations[len(route)])[0])
     return RowWatch(
         model,
         prefix,
         foreign_key=relation.field if isinstance(relation, ManyToOneRel) else None,
-        path="__".join(map(_get_accessor, route)),
+        path="__".join(map(get_accessor, route)),
         fields=frozenset(fields),
         keys=frozenset(keys),
     )
@@ -149,7 +179,7 @@ def _leads_to_children(relation: Any) -> bool:
     return bool(relation.one_to_many or isinstance(relation, ManyToOneRel))
 
 
-def _split_keys(relation: Any) -> tuple[Sequence[Any], Sequence[Any]]:
+def split_keys(relation: Any) -> tuple[Sequence[Any], Sequence[Any]]:
     """Return the fields that a relation joins: those of the model that has it, and those at its other end."""
     if relation.many_to_many:
         return (), ()

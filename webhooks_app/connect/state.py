@@ -5,12 +5,14 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, ref
 
 from django.db import connections
+from django.db.models import Model
 
 if TYPE_CHECKING:
     from .announcements import DeletionLog
     from .changes import Deferral
     from .history import TransactionValues
     from .observers import Reports
+    from .outbox import EventBatch
 
 
 @dataclass(slots=True)
@@ -23,6 +25,8 @@ class ConnectionState:
         deferral: The rows whose changes wait for the end of the current transaction.
         observers: The reports that each save in progress collects after its commit.
         deletion_log: The log of `deleted` events, which exists while an announcement refers to it.
+        loaded_rows: The rows that have been read ahead, by model and primary key.
+        batch: The events that are about to be written together.
     """
 
     values: TransactionValues | None = None
@@ -30,6 +34,8 @@ class ConnectionState:
     deferral: Deferral | None = None
     observers: list[Reports] = field(default_factory=list)
     deletion_log: ref[DeletionLog] | None = None
+    loaded_rows: dict[tuple[type[Model], Any], Model] = field(default_factory=dict)
+    batch: EventBatch | None = None
 
 
 _states: WeakKeyDictionary[Any, ConnectionState] = WeakKeyDictionary()

@@ -28,7 +28,7 @@ _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("webhooks_suppressing_block
 
 
 def suppress_model_events(*models: type[Model]) -> _Suppression:
-    """Emit no model events for the writes in a block, as if they were made with `QuerySet.update()`.
+    """Emit no model events for the writes in a block, as if they were made with raw SQL.
 
     This affects only the current thread or task. The result is also a decorator for ordinary functions.
 

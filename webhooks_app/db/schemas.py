@@ -12,7 +12,7 @@ from django.db.models import Model
 def get_active_schema(using: str) -> str | None:
     """Return the active tenant's schema, or None if there is none."""
     schema: str | None = getattr(connections[using], "schema_name", None)
-    return None if schema == getattr(settings, "PUBLIC_SCHEMA_NAME", "public") else schema
+    return schema if schema and schema != getattr(settings, "PUBLIC_SCHEMA_NAME", "public") else None
 
 
 def get_schema(model: type[Model], using: str) -> str | None:

@@ -8,6 +8,8 @@ from django.db.models import prefetch_related_objects
 from django.http import HttpResponse
 from django.test import RequestFactory
 
+from webhooks_app import suppress_model_events
+
 from .cells import FORWARD, RELATIONS, TO_MANY
 from .models import Customer, Discount, Note, Plan, Source, Tag
 
@@ -112,7 +114,8 @@ class Situation:
                 self.model.objects.all().delete()
             case "moved away":
                 if self.cell.relation in FORWARD:
-                    Customer.objects.update(plan=None, card=None, object_id=None)
+                    with suppress_model_events():
+                        Customer.objects.update(plan=None, card=None, object_id=None)
                 self.link(self.other_parent)
 
     def run_in_admin(self):

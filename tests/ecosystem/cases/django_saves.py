@@ -8,6 +8,7 @@ from django.db.models.signals import post_delete, post_save, pre_delete
 from django.dispatch import receiver
 
 from tests.ecosystem.project.case import Case, Row, load, save
+from webhooks_app import suppress_model_events
 
 
 class Team(models.Model):
@@ -101,7 +102,9 @@ def move_and_delete_the_profile(step):
         member.profile.delete()
         save(member, name="second")
 
-    Profile.objects.create(member=Member.objects.bulk_create([Member()])[0], phone="old")
+    with suppress_model_events():
+        (first,) = Member.objects.bulk_create([Member()])
+    Profile.objects.create(member=first, phone="old")
     step("create the row with a stored profile", create, notes="old")
     step("delete the profile, then update the row", update, notes="no profile")
 

@@ -2,14 +2,14 @@
 
 from auditlog.registry import auditlog
 from dirtyfields import DirtyFieldsMixin
-from django.db import models, transaction
+from django.db import models
 from django_extensions.db.fields import AutoSlugField
 from django_extensions.db.models import TimeStampedModel
 from django_fsm import ConcurrentTransition, ConcurrentTransitionMixin, FSMField, transition
 from mptt.models import MPTTModel, TreeForeignKey
 from ordered_model.models import OrderedModel
 
-from tests.ecosystem.project.case import Case, Row, emit_model_events, load, save
+from tests.ecosystem.project.case import Case, Row, load, save
 
 
 @auditlog.register()
@@ -68,13 +68,10 @@ class Slide(OrderedModel, Row):
 
 
 def reorder(step):
-    def then_emit(operation):
-        return transaction.atomic(lambda: (operation(), emit_model_events(Slide.objects.all())))
-
     step("create", lambda: [Slide.objects.create() for _ in range(3)])
     step("swap", lambda: load(Slide).down())
-    step("move to the top", then_emit(lambda: load(Slide, 3).top()))
-    step("delete", then_emit(lambda: load(Slide, 3).delete()))
+    step("move to the top", lambda: load(Slide, 3).top())
+    step("delete", lambda: load(Slide, 3).delete())
 
 
 CASES = [

@@ -5,7 +5,7 @@ from simple_history.admin import SimpleHistoryAdmin
 from simple_history.models import HistoricalRecords
 from simple_history.utils import bulk_create_with_history, bulk_update_with_history
 
-from tests.ecosystem.project.case import Case, Row, emit_model_events, load, post_admin, save
+from tests.ecosystem.project.case import Case, Row, load, post_admin, save
 
 
 class Topic(models.Model):
@@ -18,14 +18,9 @@ class Poll(Row):
 
 
 def use_the_history(step):
-    def create_in_bulk():
-        bulk_create_with_history([Poll()], Poll)
-        emit_model_events(Poll.objects.filter(pk=2), "created")
-
     def update_in_bulk():
         poll.name = "bulk"
         bulk_update_with_history([poll], Poll, ["name"])
-        emit_model_events(Poll.objects.filter(pk=1))
 
     poll = step("create", Poll.objects.create)
     step("change with a reason", lambda: save(poll, name="second", _change_reason="typo"), notes="typo")
@@ -33,7 +28,7 @@ def use_the_history(step):
     step("revert", lambda: poll.history.earliest().instance.save())
     step("save without history", poll.save_without_historical_record)
     step("revert in the admin", lambda: post_admin(Poll, "simple_history", 1, 2, name="second"))
-    step("create in bulk", create_in_bulk)
+    step("create in bulk", lambda: bulk_create_with_history([Poll()], Poll))
     step("update in bulk", update_in_bulk)
     step("delete", lambda: load(Poll).delete())
     step("restore", lambda: Poll.history.filter(id=1).latest().instance.save())

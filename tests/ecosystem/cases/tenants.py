@@ -61,7 +61,8 @@ def visit(*operations):
 
 
 def create_silently():
-    visit(lambda: Order.objects.bulk_create([Order()]))
+    with webhooks_app.suppress_model_events():
+        visit(lambda: Order.objects.bulk_create([Order()]))
 
 
 def rename():

@@ -4,7 +4,7 @@ from treebeard.admin import TreeAdmin
 from treebeard.forms import movenodeform_factory
 from treebeard.mp_tree import MP_Node
 
-from tests.ecosystem.project.case import Case, Row, emit_model_events, load, post_admin
+from tests.ecosystem.project.case import Case, Row, load, post_admin
 
 
 class Category(MP_Node, Row):
@@ -23,7 +23,6 @@ def serialize(category):
 def change_the_tree(step):
     def move(pk, target):
         load(Category, pk).move(load(Category, target), "last-child")
-        emit_model_events(Category.get_tree(load(Category, pk)))
 
     root = step("add a root", Category.add_root)
     child = step("add a child", root.add_child)

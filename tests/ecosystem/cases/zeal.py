@@ -4,6 +4,7 @@ from django.db import models
 from zeal import zeal_context
 
 from tests.ecosystem.project.case import Case, Row, load, save
+from webhooks_app import suppress_model_events
 
 
 class Customer(models.Model):
@@ -15,7 +16,8 @@ class Order(Row):
 
 
 def create_orders():
-    return Order.objects.bulk_create(Order(customer=Customer.objects.create()) for _ in range(2))
+    with suppress_model_events():
+        return Order.objects.bulk_create(Order(customer=Customer.objects.create()) for _ in range(2))
 
 
 def create_in_a_loop(step):
@@ -40,7 +42,8 @@ def save_in_a_loop(step):
 
 def delete_in_a_cascade(step):
     customer = Customer.objects.create()
-    Order.objects.bulk_create(Order(customer=customer) for _ in range(2))
+    with suppress_model_events():
+        Order.objects.bulk_create(Order(customer=customer) for _ in range(2))
     step("delete", zeal_context()(load(Customer).delete))
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from django.apps.registry import Apps
 from django.core.management.color import no_style
 from django.db import connection
 
@@ -30,6 +31,11 @@ def listen() -> Iterator[Any]:
 @pytest.fixture(scope="module")
 def table_names(django_db_setup: None, django_db_blocker: Any) -> Iterator[list[str]]:
     """Create the tables of `tests.support.connect.models`."""
+    yield from create_tables(registry, django_db_blocker)
+
+
+def create_tables(registry: Apps, django_db_blocker: Any) -> Iterator[list[str]]:
+    """Yield the names of a registry's tables while they exist."""
     models = [model for model in registry.get_models() if not model._meta.proxy]
     with django_db_blocker.unblock(), connection.schema_editor() as editor:
         for model in models:

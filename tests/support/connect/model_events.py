@@ -29,6 +29,13 @@ def updates() -> list[Any]:
     return [data for event_type, data in events() if event_type == "updated"]
 
 
+def update_with_sql(model: Any, **values: Any) -> None:
+    """Update all rows of a table behind the back of the ORM."""
+    assignments = ", ".join(f"{column} = %s" for column in values)
+    with connection.cursor() as cursor:
+        cursor.execute(f"UPDATE {model._meta.db_table} SET {assignments}", list(values.values()))
+
+
 def count_queries(write: Any) -> int:
     """Return the number of statements that a function runs, apart from SQLite's BEGIN."""
     statements = []

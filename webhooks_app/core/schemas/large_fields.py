@@ -16,7 +16,7 @@ _SHORT_FORMATS: Final = frozenset(
 _OMITTED_SCHEMA: Final = {
     "type": "array",
     "items": {"type": "string"},
-    "description": "The paths of the fields that were left out because the event was too large.",
+    "description": "The paths of the fields that were left out, because they were too large or not finite.",
 }
 
 
@@ -24,7 +24,7 @@ def allow_omitted_fields(root: Schema) -> Schema:
     """Return a normalized schema that declares `_omitted`, and requires no field that can be omitted."""
     if root.get("type") == "array":
         return root
-    rules = Rules(without=frozenset(_iter_long_paths(root, ())))
+    rules = Rules(without=frozenset(_iter_omissible_paths(root, ())))
     return rewrite_paths(apply_rules_to_schema(root, rules, has_converter=False), [OMITTED], _declare_key)
 
 
@@ -34,21 +34,23 @@ def _declare_key(schema: dict[str, Any], _: frozenset[str]) -> dict[str, Any]:
     return schema | {"properties": {**schema.get("properties", {}), OMITTED: _OMITTED_SCHEMA}}
 
 
-def _iter_long_paths(root: Schema, prefix: tuple[str, ...]) -> Iterator[str]:
+def _iter_omissible_paths(root: Schema, prefix: tuple[str, ...]) -> Iterator[str]:
     for name in list_names(find_field(root, prefix)):
         path = (*prefix, name)
         field = find_field(root, path)
-        if name != ID_FIELD and (not field.is_single or any(map(_can_be_long, field.alternatives))):
+        if name != ID_FIELD and (not field.is_single or any(map(_can_be_omitted, field.alternatives))):
             yield ".".join(path)
         if field.is_single and len(path) < MAX_PATH_DEPTH:
-            yield from _iter_long_paths(root, path)
+            yield from _iter_omissible_paths(root, path)
 
 
-def _can_be_long(schema: Schema) -> bool:
+def _can_be_omitted(schema: Schema) -> bool:
     types = get_types(schema)
     if "object" in types:
         return True
     if (values := get_values(schema)) is not None:
         return any(isinstance(value, str) and len(value) > MAX_SHORT_LENGTH for value in values)
+    if "number" in types:
+        return True  # It can be NaN or infinite.
     is_short = schema.get("maxLength", MAX_SHORT_LENGTH + 1) <= MAX_SHORT_LENGTH
     return "string" in types and not is_short and schema.get("format") not in _SHORT_FORMATS

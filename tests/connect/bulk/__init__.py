@@ -1,0 +1,1 @@
+"""Writes for which Django sends no signals."""

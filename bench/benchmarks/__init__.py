@@ -72,6 +72,7 @@ ROWS = {
     "emit": Row("emitting", "emit_overhead"),
     "emit_notify": Row("emitting", "notification_overhead", in_quick=False),
     "model_events": Row("model_events", "connected_saves", in_quick=False),
+    "model_bulk": Row("model_bulk", "bulk_writes", in_quick=False),
     "model_writes": Row("model_writes", "order_writes", in_quick=False),
     "model_import": Row("model_writes", "import_rows", in_quick=False),
     "startup": Row("startup", "web_process_overhead", in_quick=False),

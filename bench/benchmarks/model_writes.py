@@ -35,7 +35,7 @@ class _PurchaseSerializer(serializers.ModelSerializer):
         fields = "__all__"
 
 
-class _Cost(NamedTuple):
+class Cost(NamedTuple):
     queries: int
     cpu_ms: float
     wal_kb: float
@@ -45,11 +45,11 @@ def order_writes(run: Run) -> Iterator[Result]:
     """Create, save and delete an order with many lines, and save one with a few."""
     count = run.size(500, 50)
     rounds = run.size(5, 2)
-    with run.stage(), _configure():
+    with run.stage(), configure():
         _connect()
         yield _compare("create", _create, count, rounds, at_most("connected_cpu_ratio", 1.5))
         yield _compare("save", _save_lines, count, rounds)
-        yield _compare("delete", _delete_lines, count, rounds)
+        yield _compare("delete", _delete_lines, count, rounds, at_most("connected_cpu_ratio", 2.5))
         targets = (at_most("connected_queries", 20), at_most("connected_cpu_ratio", 6))
         yield _compare("delete_order", _delete_order, count, rounds, *targets)
         yield _compare("save_order", _save_order, 3, 40 * rounds, at_most("connected_cpu_ratio", 2))
@@ -62,7 +62,7 @@ def _compare(name: str, operation: _Operation, count: int, round_count: int, *ta
     ]
     metrics: dict[str, Any] = {"lines": count}
     for variant in VARIANTS:
-        for metric in _Cost._fields:
+        for metric in Cost._fields:
             values = [getattr(costs[variant], metric) for costs in rounds]
             metrics[f"{variant}_{metric}"] = round(median(values), 1)
         ratios = [costs[variant].cpu_ms / costs["by_hand"].cpu_ms for costs in rounds]
@@ -73,7 +73,7 @@ def _compare(name: str, operation: _Operation, count: int, round_count: int, *ta
 def import_rows(run: Run) -> Iterator[Result]:
     """Create many small rows in one transaction, and ten times as many."""
     count = run.size(100_000, 1_000)
-    with run.stage(), _configure():
+    with run.stage(), configure():
         webhooks_app.connect_model(Label, events={"created": "label.created"}, serializer=_serialize_label)
         _import(100)
         small_seconds, _ = _import(count // 10)
@@ -103,7 +103,7 @@ def _serialize_label(label: Label) -> dict[str, Any]:
     return {"id": label.pk, "name": label.name}
 
 
-def _configure() -> override_settings:
+def configure() -> override_settings:
     return override_settings(WEBHOOKS={**settings.WEBHOOKS, "QUEUE": "poll"})
 
 
@@ -136,7 +136,7 @@ def _delete_order(order: Any, _: list[Any]) -> None:
     order.delete()
 
 
-def _measure_variant(variant: str, operation: _Operation, count: int) -> _Cost:
+def _measure_variant(variant: str, operation: _Operation, count: int) -> Cost:
     is_connected = variant == "connected"
     order_model: Any = Purchase if is_connected else PlainPurchase
     line_model: Any = Item if is_connected else PlainItem
@@ -150,14 +150,15 @@ def _measure_variant(variant: str, operation: _Operation, count: int) -> _Cost:
         if variant == "by_hand" and written is not None:
             _emit_by_hand(written)
 
-    return _measure(write)
+    return measure(write)
 
 
 def _emit_by_hand(order: Any) -> None:
     webhooks_app.emit("order.updated", _PurchaseSerializer(order).data, tenant=order.account, owner=order)
 
 
-def _measure(write: Callable[[], None]) -> _Cost:
+def measure(write: Callable[[], None]) -> Cost:
+    """Run `write` in a transaction."""
     queries = 0
 
     def count_query(execute: Callable[..., Any], *arguments: Any) -> Any:
@@ -170,7 +171,7 @@ def _measure(write: Callable[[], None]) -> _Cost:
     with connection.execute_wrapper(count_query), transaction.atomic():
         write()
     seconds = time.process_time() - started
-    return _Cost(queries, seconds * 1e3, (_read_wal_position() - wal_bytes) / 1e3)
+    return Cost(queries, seconds * 1e3, (_read_wal_position() - wal_bytes) / 1e3)
 
 
 def _read_wal_position() -> int:

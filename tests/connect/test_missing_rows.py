@@ -118,7 +118,7 @@ def test_unsaved_object_that_is_not_json_is_sent_as_empty(tables):
 
 
 def test_deleted_object_is_sent_if_the_empty_relation_is_not_json(order):
-    connect(lambda order: {"limit": 5 if hasattr(order, "invoice") else float("inf")})
+    connect(lambda order: {"limit": 5 if hasattr(order, "invoice") else object()})
     order.save()
     assert updates() == [{"limit": 5}]
 

@@ -187,12 +187,14 @@ def test_tenant_without_subscribers_does_not_hide_the_move(tables, subscriber):
     assert sent() == [event for event in MOVED if event[1] == subscriber]
 
 
-@pytest.mark.parametrize("tenant", ["coupon_id", lambda order: order.coupon.pk], ids=["path", "function"])
-def test_save_that_can_move_the_row_takes_one_query(tables, tenant):
+@pytest.mark.parametrize(
+    ("tenant", "further"), [("coupon_id", 0), (lambda order: order.coupon.pk, 1)], ids=["path", "function"]
+)
+def test_save_that_can_move_the_row_takes_at_most_one_query(tables, tenant, further):
     order = Order.objects.create(coupon=Coupon.objects.create())
     connect(get_total, tenant=tenant)
     creation = count_queries(lambda: Order.objects.create(coupon=order.coupon))
-    assert count_queries(lambda: save(order, total=1)) == creation + 1
+    assert count_queries(lambda: save(order, total=1)) == creation + further
     assert count_queries(transaction.atomic(lambda: [order.save() for _ in range(5)])) == creation + 5
     assert count_queries(lambda: save(order, ["total"])) == creation + callable(tenant)
 

@@ -19,6 +19,7 @@ from tests.support.connect.model_events import connect, events
 from tests.support.manual import DOCS, read_examples
 from tests.support.pipeline.driving import in_threads
 from tests.support.pipeline.factories import EndpointFactory
+from webhooks_app import suppress_model_events
 from webhooks_app.exceptions import InvalidEvent
 
 PROGRAM = """
@@ -99,7 +100,8 @@ def test_new_address_updates_the_orders_but_a_login_does_not(connected, shop, cu
 
 
 def test_closing_an_account_emits_one_event(connected, run_example, shop, customer, settings):
-    shop.Order.objects.bulk_create(shop.Order(customer=customer) for _ in range(3))
+    with suppress_model_events():
+        shop.Order.objects.bulk_create(shop.Order(customer=customer) for _ in range(3))
     settings.WEBHOOKS = {**settings.WEBHOOKS, "REQUIRE_TENANT": True}  # As in the guide.
     expected = [("account.closed", {"customer_id": customer.pk})]
     run_example("howto/model-events.md", "def close_account").close_account(customer)

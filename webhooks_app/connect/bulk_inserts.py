@@ -151,7 +151,7 @@ def _read_value(column: Any, instance: Model) -> Any:
     """Return the value that the statement inserts, or an expression for it."""
     if not column.generated:
         return column.pre_save(instance, add=True)
-    replacements = {}
+    replacements: dict[Any, Any] = {}
     for source in instance._meta.concrete_fields:
         if not source.generated:
             value = _read_value(source, instance)

@@ -1,6 +1,7 @@
 """Saves whose events depend on what their columns hold."""
 
 from contextlib import nullcontext
+from functools import wraps
 
 import pytest
 from django.db import transaction
@@ -49,12 +50,15 @@ def test_auto_now_does_not_hide_a_changed_attribute(tables):
 def test_save_with_the_same_columns_is_serialized_once(tables, monkeypatch):
     site = Site.objects.create(key="a")
     calls = []
-    monkeypatch.setattr(
-        "webhooks_app.connect.serializers.build_default_context", lambda: calls.append(1) or {}
-    )
+    represent = serializers.Serializer.to_representation
+
+    @wraps(represent)
+    def count_and_represent(serializer, instance):
+        calls.append(instance)
+        return represent(serializer, instance)
+
+    monkeypatch.setattr(serializers.Serializer, "to_representation", count_and_represent)
     connect(SiteSerializer, Site, only_if_changed=True)
-    site.save()  # The first save also inspects the serializer.
-    calls.clear()
     site.save()
     assert (len(calls), events()) == (1, [])
 

@@ -118,7 +118,8 @@ def test_longest_wait_starts_at_emission(receiver, wait, clock):
 def test_event_of_an_earlier_release_is_debounced_unless_it_may_be_about_a_row(
     receiver, wait, monkeypatch, unknown, is_model_event
 ):
-    connection = SimpleNamespace(events={"updated": "order.updated" if is_model_event else "user.updated"})
+    events = {"updated": "order.updated" if is_model_event else "user.updated"}
+    connection = SimpleNamespace(model=None, events=events, watches=[])
     monkeypatch.setitem(connections, "model", connection)
     make_endpoint()
     event_ids = [ref.id for ref in emit_for("a", 2, type="order.updated", owner=("order", "1"))]

@@ -18,7 +18,7 @@ from webhooks_app.core.addresses import ssrf
 from webhooks_app.core.http import headers
 from webhooks_app.core.matching import subscriptions as matching
 from webhooks_app.core.retries import retry
-from webhooks_app.core.secrets import encryption
+from webhooks_app.core.signing.keys import parse_key
 from webhooks_app.core.text.untrusted import sanitize_name
 from webhooks_app.net.connections import _STATUS_LINE
 from webhooks_app.net.responses import sanitize_headers
@@ -79,7 +79,7 @@ READERS: dict[str, Callable[[str], Any]] = {
     "an event type": lambda text: matching.check_patterns([text]),
     "an id": lambda text: ids.parse_id("evt", f"evt_{text}"),
     "an event's own id": ids.check_event_id,
-    "a secret": lambda text: encryption.parse(f"whsec_{text}"),
+    "a secret": lambda text: parse_key(f"whsec_{text}"),
     "a custom header's name": lambda text: headers.check_header(text, "a", path=""),
     "a custom header's value": lambda text: headers.check_header("a", text, path=""),
     "Retry-After": lambda text: retry.parse_retry_after(text, NOW),

@@ -153,7 +153,7 @@ def running_worker(monkeypatch):
     monkeypatch.setattr(notifications, "FIRST_RUN_DELAY_SECONDS", 0)
     monkeypatch.setattr(notifications, "INTERVAL_SECONDS", 0.2)
     monkeypatch.setattr(loop, "SWEEP_INTERVAL_SECONDS", 0.2)
-    monkeypatch.setattr(standalone.gc, "freeze", lambda: None)
+    monkeypatch.setattr("gc.freeze", lambda: None)
 
     @contextmanager
     def run_worker():

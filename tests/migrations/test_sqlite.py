@@ -82,7 +82,7 @@ def test_every_migration_can_be_interrupted_in_both_directions(sqlite: Database)
 
 
 def test_squashed_migration_can_be_interrupted_in_both_directions(sqlite: Database) -> None:
-    sqlite.migrate()
+    sqlite.migrate(SQUASHED)
     expected = sqlite.schema()
     sqlite.migrate("zero")
     migration = MigrationLoader(None).disk_migrations[APP, SQUASHED]

@@ -60,4 +60,5 @@ def test_both_releases_send_and_show_the_same(postgres_url: str, previous_releas
     assert sorted(kinds) == [("array",), ("string",)]
     events = [Webhook(secret).verify(request.body, request.headers) for request in receiver.requests]
     assert [(event["sequence"], event["data"]) for event in events] == [(1, DATA), (2, DATA)]
+    assert ["sequence_id" in event for event in events] == [False, True]
     assert [stored["Allow"] for stored in headers] == ["POST, OPTIONS"] * 2

@@ -180,6 +180,13 @@ def test_sequences_continue(upgrade):
         assert upgrade.emitted[name]["sequence"] == endpoint["sequence"] + 1
 
 
+@pytest.mark.parametrize("upgrade", [case for case in CASES if "+" not in case], indirect=True)
+def test_stored_events_have_the_sequence_id_of_new_ones(upgrade):
+    for name, endpoint in upgrade.endpoints.items():
+        if field := {"envelope": "sequence_id", "cloudevents": "seqid"}.get(endpoint["format"]):
+            assert len({json.loads(body)[field] for _, body in upgrade.requests[name]}) == 1, name
+
+
 def test_old_event_ids_and_idempotency_keys_still_deduplicate(upgrade):
     assert upgrade.repeated == ["order-1001", False]
     assert upgrade.reposted == upgrade.posted

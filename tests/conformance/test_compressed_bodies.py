@@ -2,6 +2,7 @@
 
 import html
 import json
+import re
 from datetime import timedelta
 
 import pytest
@@ -100,7 +101,8 @@ def test_receiver_gets_the_same_bytes(consumer, clock, alias, options):
         expected = expected.replace(b'"sequence":null', b'"sequence":1', 1)
     compress(event_id, alias)
     customer.receive()
-    assert [request.body for request in consumer.requests] == [expected]
+    [request] = consumer.requests
+    assert re.subn(rb'"sequence_id":"\w+",', b"", request.body) == (expected, bool(options))
     assert OutboxEntry.objects.using(alias).get().body == expected
     if connections[alias].vendor == "postgresql":  # Memory and batches are limited by this size.
         assert Event.objects.get().body_bytes == size

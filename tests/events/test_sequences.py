@@ -12,6 +12,7 @@ from tests.support.pipeline.driving import committed, committed_in_both, in_thre
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, emit_many
 from webhooks_app.models import Event, OutboxEntry
+from webhooks_app.pipeline.events.payloads import read_payloads
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
 
@@ -37,6 +38,18 @@ def test_all_classes_of_a_row_share_one_sequence(same_row: list[Order]):
         refs = emit_many({"type": "order.paid", "data": {}, "owner": each} for each in same_row * 2)
     assert [ref.sequence for ref in refs] == [4, 5, 6, 7, 8, 9]
     assert number(owner=same_row[0], tenant="other") == 1
+
+
+def test_sequence_id_follows_the_kind_because_pairs_count_separately(same_row: list[Order]):
+    pk = same_row[0].pk
+    for owner in (*same_row, ("gift", pk), ("order", pk)):
+        number(owner=owner)
+    inline.fan_out()
+    keys = list(Event.objects.order_by("outbox_id").values_list("pk", flat=True))
+    payloads = read_payloads("default", keys)
+    child, parent, *others = [json.loads(payloads[key].body)["sequence_id"] for key in keys]
+    assert child != parent
+    assert others == [parent, child, parent]
 
 
 @pytest.mark.parametrize(("concrete", "proxy"), [(0, 3), (1, 3), (3, 1)])

@@ -16,6 +16,8 @@ from tests.support.net.servers import Connection, Server, reply
 from webhooks_app import emit
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.management.commands import webhooks_listen
+from webhooks_app.models import Event
+from webhooks_app.pipeline.events.payloads import read_payloads
 from webhooks_app.worker import inline
 
 SECRET = "whsec_" + "QUJD" * 8
@@ -38,7 +40,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
     def between(seconds: float) -> None:
         """Simulate activity in the service between polls."""
         with transaction.atomic():
-            emit("order.paid" if next(polls) else "user.made", {"n": 1}, tenant="acme")
+            emit("order.paid" if next(polls) else "user.made", {"n": 1}, tenant="acme", owner=("order", 1))
         inline.fan_out()
 
     replace_time_function(monkeypatch, "sleep", between)
@@ -52,6 +54,8 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
     assert "authorization" not in headers
     event = standardwebhooks.Webhook(SECRET).verify(first[1], headers)
     assert (event["type"], event["data"], event["tenant_id"]) == ("order.paid", {"n": 1}, "acme")
+    sent = read_payloads("default", [Event.objects.get(public_id=event["id"]).pk]).popitem()[1].body
+    assert event["sequence_id"] == json.loads(sent)["sequence_id"]
     assert json.loads(second[1])["id"] != event["id"]
     assert out.getvalue().count("order.paid") == 2
     assert "200 Grüße" in out.getvalue()

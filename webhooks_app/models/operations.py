@@ -83,7 +83,8 @@ class PipelineLock(models.Model):
 
     name = models.CharField(primary_key=True, max_length=80)
     # The meaning depends on `name`, and is described where each row is used. For example, the periodic sweep
-    # stores the Unix time of its last run, and pruning stores the delivery ID at which to resume.
+    # stores the Unix time of its last run, and pruning stores the delivery ID at which to resume. Two rows
+    # hold a secret that must not change. See `db.sequence_key`.
     value = models.BigIntegerField(default=0)
 
     def __str__(self) -> str:

@@ -33,6 +33,7 @@ _OPTIONAL_ATTRIBUTES: Final = (
     "subject",
     "seq",
     "sequence",
+    "seqid",
     "environment",
     "traceparent",
     "replayof",

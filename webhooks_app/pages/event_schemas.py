@@ -26,6 +26,10 @@ HEADERS: Final = {
 # The OpenAPI tags of the project's event types and of the operational events.
 PAYLOADS_TAG: Final = "Event payloads"
 OPERATIONAL_TAG: Final = "Operational events"
+_SEQUENCE_ID: Final = {
+    "type": "string",
+    "description": "Present if `sequence` is not null. Compare numbers only if this ID is the same.",
+}
 _REPLAY_NAME: Final = "EnvelopeReplay"
 REPLAY_COMPONENT: Final = {
     _REPLAY_NAME: {
@@ -97,7 +101,7 @@ def build_envelope_schema(event_type: PublishedType, data: Schema) -> dict[str, 
         "sequence": {"type": ["integer", "null"], "format": "int64"},
         "data": data,
     }
-    optional = {"replay": refer_to_component(_REPLAY_NAME)}
+    optional = {"sequence_id": _SEQUENCE_ID, "replay": refer_to_component(_REPLAY_NAME)}
     return {"type": "object", "required": list(required), "properties": required | optional}
 
 

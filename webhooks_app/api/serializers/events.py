@@ -157,10 +157,19 @@ class Event(serializers.Serializer):
 class EventDetail(Event):
     """An event with its data."""
 
+    sequence_id = serializers.SerializerMethodField(
+        help_text="Identifies the sequence that `sequence` belongs to, as in deliveries. Null if the event "
+        "has no number, a worker has not processed it yet, or its payload has been removed."
+    )
     data = serializers.SerializerMethodField(
         help_text="The payload. For a tenant or partner, redacted fields are dropped or hashed as in "
         "deliveries. Null once it has been removed."
     )
+
+    def get_sequence_id(self, event: EventRow) -> str | None:
+        """Return the sequence ID, which the view has read from the body."""
+        sequence_id: str | None = self.context["sequence_id"]
+        return sequence_id
 
     @extend_schema_field(OpenApiTypes.ANY)
     def get_data(self, event: EventRow) -> Any:

@@ -196,7 +196,8 @@ class EventViewSet(ApiViewSet):
         # A large event counts as several requests toward the rate limit.
         if extra_requests := len(body or b"") // BYTES_PER_REQUEST:
             CallerThrottle().count(self.request, self, extra_requests)
-        return self.respond(event, data=loads_exact(body)["data"] if body else None)
+        envelope = loads_exact(body) if body else {}
+        return self.respond(event, data=envelope.get("data"), sequence_id=envelope.get("sequence_id"))
 
     @Operation(
         "cancelEvent",

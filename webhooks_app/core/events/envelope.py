@@ -1,6 +1,7 @@
 """Serialize the envelope, which is the JSON object that wraps an event's data with its metadata.
 
-The fields always have the same order: `{id, type, api_version, occurred_at, …, sequence, data}`.
+The fields always have the same order: `{id, type, api_version, occurred_at, …, sequence, data}`. The field
+`sequence_id` is not stored. See `sequence_ids`.
 """
 
 from datetime import UTC, datetime

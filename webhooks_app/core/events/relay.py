@@ -25,7 +25,7 @@ Attributes = dict[str, str | int]
 
 # The app sets these attributes itself, or uses them only to route the event.
 _NOT_RELAYED: Final = frozenset(
-    {"specversion", "type", "time", "data", "datacontenttype", "environment", "seq", "replayof"}
+    {"specversion", "type", "time", "data", "datacontenttype", "environment", "seq", "seqid", "replayof"}
     | {"tenantid", "identityid", "ownerkind", "ownerid", "webhookid", "webhookerror", "webhookattempts"}
 )
 ATTRIBUTE_NAME: Final = re.compile(r"[A-Za-z0-9]{1,64}")

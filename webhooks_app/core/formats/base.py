@@ -15,11 +15,12 @@ from ..text.texts import MaybeLazy
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
 # Matches the fields before `data` in an envelope as `core.events.envelope` writes it. This is four times as
-# fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON) and sequence number.
+# fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON), sequence number
+# and sequence ID. See `core.events.sequence_ids` for the last.
 _HEAD: Final = re.compile(
     rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
-    rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),"data":'
-    % ((_JSON_STRING,) * 3),
+    rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),'
+    rb'(?:"sequence_id":"(\w+)",)?"data":' % ((_JSON_STRING,) * 3),
     re.DOTALL,
 )
 
@@ -107,7 +108,7 @@ class Event:
     @property
     def labels(self) -> tuple[str, str, str, str | None]:
         """The event's ID, type, occurrence time and sequence number."""
-        id, event_type, occurred_at, _, sequence = self._head.groups()
+        id, event_type, occurred_at, _, sequence, _ = self._head.groups()
         return (
             id.decode(),
             event_type.decode(),
@@ -129,6 +130,12 @@ class Event:
     def occurred_at(self) -> str:
         """When the event occurred, as an RFC 3339 timestamp."""
         return self._head[3].decode()
+
+    @property
+    def sequence_id(self) -> str | None:
+        """The ID of the sequence that the event's number belongs to."""
+        sequence_id = self._head[6]
+        return None if sequence_id is None else sequence_id.decode()
 
     @property
     def tenant_id(self) -> str | None:

@@ -96,6 +96,8 @@ class Command(AppCommand):
 
     def _forward(self, receiver_url: str, event: dict[str, Any], key: SigningKey) -> None:
         envelope = {name: event[name] for name in ENVELOPE_FIELDS}
+        if sequence_id := event.get("sequence_id"):
+            envelope["sequence_id"] = sequence_id
         body = encode({**envelope, "api_version": current().API_VERSION})
         request = UnsignedRequest(event["id"], int(time.time()), body)
         headers = {

@@ -9,8 +9,10 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.compression import UndecodableError, decode_body
 from ...core.events.envelope import build_replay_envelope
+from ...core.events.sequence_ids import NumberedEvent, add_sequence_id, add_subject_sequence_id
 from ...db.batching import Result
 from ...db.rejected_writes import is_read_only
+from ...db.sequence_key import KEY_COLUMNS_SQL, get_or_create_key
 from ...db.tenancy import resolve_retention_days
 from ...db.transactions import Tx, close_if_broken, fetch_rows, open_cursor
 from ...models.event import REPLAY_COPY_ALIAS
@@ -28,7 +30,7 @@ StoredBody = tuple[bytes | None, str | None, str | None, str | None, bool]
 Bodies = dict[int, StoredBody]
 
 # `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
-_READ_PAYLOADS = """
+_READ_PAYLOADS = f"""
     SELECT
         e.id,
         e.public_id,
@@ -47,7 +49,11 @@ _READ_PAYLOADS = """
         COALESCE(e.subject, e.owner_kind || '/' || e.owner_id) AS subject,
         e.environment,
         e.about_endpoint_id,
-        o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL AS is_cancelled
+        o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL AS is_cancelled,
+        e.sequence,
+        e.owner_kind,
+        e.owner_id,
+        {KEY_COLUMNS_SQL}
     FROM webhooks_app_event e
     LEFT JOIN webhooks_app_outboxentry o
         ON o.id = LOOKUP(e.outbox_id)
@@ -77,6 +83,25 @@ class _PayloadRow(NamedTuple):
     environment: str
     about_endpoint_id: int | None
     is_cancelled: bool
+    sequence: int | None
+    owner_kind: str | None
+    owner_id: str | None
+    first_key_half: int | None
+    second_key_half: int | None
+
+    def get_numbered_event(self) -> NumberedEvent | None:
+        """Return None without a number, and for a replay copy, whose body has the sequence ID already."""
+        if self.sequence is None or self.subject is None or not self.outbox_alias:
+            return None
+        return NumberedEvent(
+            self.sequence,
+            self.outbox_alias,
+            self.tenant_id,
+            self.owner_kind,
+            self.owner_id,
+            self.subject,
+            self.environment,
+        )
 
 
 def prefetch_payloads(tx: Tx, event_ids: Collection[int]) -> Result:
@@ -88,6 +113,8 @@ def read_payloads(
     delivery_alias: str, event_ids: Collection[int], *, with_cancelled: bool = False
 ) -> dict[int, Payload]:
     """Return the payloads by event primary key, with one query plus one for each other outbox database.
+
+    A numbered event's `body` includes its sequence ID, which is not stored.
 
     `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
     a backup and the entry's primary key now belongs to another event. Check `is_undecodable` before you read
@@ -111,13 +138,16 @@ def build_payloads(
     days = get_scheduler_state().backoffs.payloads.look_up(
         delivery_alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
     )
+    sequence_key = b""
+    if any(row.sequence is not None for row in rows):
+        sequence_key = get_or_create_key(delivery_alias, rows[0].first_key_half, rows[0].second_key_half)
     by_outbox: dict[str, list[_PayloadRow]] = {}
     for row in rows:
         if row.tenant_id not in days:
             continue
         body = None if row.body is None else bytes(row.body)
         payloads[row.id] = _build_payload(
-            row, (body, row.traceparent, row.tracestate, row.attributes, row.is_cancelled), days
+            row, (body, row.traceparent, row.tracestate, row.attributes, row.is_cancelled), days, sequence_key
         )
         if row.body is None and row.outbox_alias is not None and row.outbox_alias != delivery_alias:
             by_outbox.setdefault(row.outbox_alias, []).append(row)
@@ -129,7 +159,7 @@ def build_payloads(
         )
         for row in outbox_rows:
             if row.id in bodies:
-                payloads[row.id] = _build_payload(row, bodies[row.id], days)
+                payloads[row.id] = _build_payload(row, bodies[row.id], days, sequence_key)
             else:
                 del payloads[row.id]
     return {key: payload for key, payload in payloads.items() if with_cancelled or not payload.is_cancelled}
@@ -188,13 +218,19 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
     }
 
 
-def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
+def _build_payload(
+    row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int], sequence_key: bytes
+) -> Payload:
     body, traceparent, tracestate, attributes, is_cancelled = stored
     try:
         body = body and decode_body(body)
     except UndecodableError as error:
         if _log_limiter.allow(str(error)):
             logger.error("The stored body of event %s cannot be decoded, because %s.", row.public_id, error)
+    else:
+        if body and (event := row.get_numbered_event()):
+            body = add_sequence_id(sequence_key, event, body)
+            attributes = add_subject_sequence_id(sequence_key, event, attributes)
     return Payload(
         row.public_id,
         row.type,

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from ..matching.ordering import ordering_owner, subject_owner
 
 # The CloudEvents attribute that identifies the sequence of the attribute `seq`.
-SEQUENCE_ID_ATTRIBUTE: Final = "seqid"
+_ATTRIBUTE: Final = "seqid"
 _DIGEST_BYTES: Final = 16
 
 
@@ -45,10 +45,10 @@ def add_subject_sequence_id(key: bytes, event: NumberedEvent, attributes: str | 
         values = json.loads(attributes)
     except ValueError:  # Damaged attributes must fail only their own event, when it is rendered.
         return attributes
-    values.pop(SEQUENCE_ID_ATTRIBUTE, None)  # A stored one is from the producer of a relayed event.
+    values.pop(_ATTRIBUTE, None)  # A stored one is from the producer of a relayed event.
     if values.get("seq") not in (None, str(event.sequence)):
         owner = subject_owner(event.subject, event.environment)
-        values[SEQUENCE_ID_ATTRIBUTE] = _compute_id(key, event, owner)
+        values[_ATTRIBUTE] = _compute_id(key, event, owner)
     return json.dumps(values)
 
 

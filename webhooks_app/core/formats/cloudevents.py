@@ -13,7 +13,6 @@ from typing import Final
 from urllib.parse import quote
 
 from ..events.relay import BASE64, DATA_ENCODING, NO_DATA, Attributes
-from ..events.sequence_ids import SEQUENCE_ID_ATTRIBUTE
 from .base import JSON, Content, Event, FormatOptions
 
 STRUCTURED: Final = "application/cloudevents+json"
@@ -80,7 +79,7 @@ def _build_attributes(event: Event, options: FormatOptions, metadata: Attributes
         # padded with zeros, so that it sorts correctly as text.
         attributes["seq"], attributes["sequence"] = sequence, sequence.zfill(20)
     if sequence_id := event.sequence_id:
-        attributes[SEQUENCE_ID_ATTRIBUTE] = sequence_id
+        attributes["seqid"] = sequence_id
     if event.environment:
         attributes["environment"] = event.environment
     if event.traceparent:

@@ -6,7 +6,7 @@ from django.db import router, transaction
 from django.db.models import QuerySet
 
 from ..exceptions import ConfigurationError
-from . import changes
+from . import changes, locks
 from .bindings import CREATED, UPDATED, get_bindings, select_bindings
 from .instances import lock_rows
 from .internals.models import get_chosen_database
@@ -38,6 +38,7 @@ def emit_model_events(queryset: QuerySet[Any], action: str = UPDATED) -> None:
     with transaction.atomic(using=using):
         for binding, _ in bindings:
             pks = sorted(set(queryset.using(using).values_list(binding.model._meta.pk.attname, flat=True)))
-            lock_rows(binding.model, pks, using)
+            if not locks.has_own_lock(binding, using):
+                lock_rows(binding.model, pks, using)
             for pk in pks:
                 changes.enqueue(Change(binding, pk, action, is_explicit=True), using)

@@ -5,6 +5,7 @@ from typing import Any
 
 from django.db.models import Model
 
+from . import shared_rows
 from .affected import record_changes
 from .bindings import Binding, get_bindings
 from .deletions import finish_deletions, list_deletion_watches, prepare_related_deletion, start_deletion
@@ -36,6 +37,7 @@ class BulkDeletion:
         for binding in self._bindings:
             self._start(binding)
         if self._watches:
+            shared_rows.prepare_deletion(self._watches, pks, self._using)
             self._affected = prepare_related_deletion(self._watches, pks, self._using)
 
     def finish(self) -> None:

@@ -6,15 +6,17 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import batched
 from typing import Any, Final
 
-from django.db import connections
-from django.db.models import ExpressionWrapper, F, Model, Q, QuerySet, Value
+from django.db import connections, transaction
+from django.db.models import BooleanField, ExpressionWrapper, F, Model, Q, QuerySet, Value
+from django.db.models.expressions import RawSQL
 
 from ..runtime.logs import LogLimiter
-from . import changes
-from .affected import build_change, find_parents, needs_state, prepare_destinations, record_changes
+from . import changes, locks, shared_rows
+from .affected import find_parents, prepare_destinations, record_changes
 from .bindings import CREATED, get_bindings, select_emitting
 from .bulk_updates import UNKNOWN, BulkUpdate, list_table_watches
-from .recording import Change
+from .instances import select_by_keys
+from .recording import Change, build_change
 from .relations import can_be_related, get_loaded_key
 from .saves import capture_instance
 
@@ -48,21 +50,19 @@ class BulkInsert:
         """Run one statement of `bulk_create()`, and find out what it has written."""
         if self._prepare_destinations(instances):
             self._has_relatives = True
-        update = BulkUpdate(self._model, dict.fromkeys(options["update_fields"] or (), UNKNOWN), self._using)
+        update = self._build_update(options)
         if not (update or self._bindings or self._has_relatives):
             return insert(instances, **options)
         if not connections[self._using].features.can_return_rows_from_bulk_insert:
             return self._insert_without_returning(insert, instances, options)
-        if options["update_fields"]:
-            # MariaDB takes no fields, and updates a row that has the same value for any unique one.
-            for unique in [options["unique_fields"]] if options["unique_fields"] else _list_keys(self._model):
-                for condition in _build_conflict_filters(instances, unique):
-                    update.lock(QuerySet(self._model, using=self._using).filter(condition))
-            update.prepare()
         # Django asks for no keys if it ignores conflicts, or if the instances have theirs.
         wanted = list(options.pop("returning_fields") or ())
-        rows = insert(instances, returning_fields=[*wanted, *self._model._meta.pk_fields], **options)
-        pks = [self._build_pk(row[len(wanted) :]) for row in rows]
+        options["returning_fields"] = [*wanted, *self._model._meta.pk_fields]
+        if options["update_fields"] and locks.takes_turns(self._using) and self._model._meta.managed:
+            update, rows = self._upsert(insert, instances, options)
+        else:
+            rows = _run(update, insert, instances, options, using=self._using)
+        pks = self._list_pks(rows)
         is_aligned = len(pks) == len(instances)
         by_pk = dict(zip(pks, instances, strict=True)) if is_aligned else {row.pk: row for row in instances}
         self.add({pk: by_pk.get(pk) for pk in pks if pk not in update.pks})
@@ -91,11 +91,14 @@ class BulkInsert:
                 record_changes(
                     [build_change(binding, watch, pk) for pk in set().union(*parents)], self._using
                 )
+            if shared_rows.locks_parents(binding, watch, self._using):
+                anchors = shared_rows.list_parent_keys(watch, self._instances, self._using)
+                shared_rows.note_parents(binding, watch, anchors, self._using)
 
     def _prepare_destinations(self, instances: Sequence[Model]) -> bool:
         """Prepare the connected rows that the instances join, and return whether there can be any."""
         for binding, watch in self._watches:
-            if watch.foreign_key is not None and needs_state(binding, watch):
+            if watch.foreign_key is not None and binding.needs_state(watch):
                 values = [get_loaded_key(instance, watch.foreign_key) for instance in instances]
                 prepare_destinations(binding, watch, values, self._using)
         return any(can_be_related(watch, instance) for _, watch in self._watches for instance in instances)
@@ -121,8 +124,44 @@ class BulkInsert:
             self.add({pk: instance})
         return []
 
-    def _build_pk(self, values: Sequence[Any]) -> Any:
-        return tuple(values) if self._model._meta.is_composite_pk else values[0]
+    def _build_update(self, options: dict[str, Any]) -> BulkUpdate:
+        return BulkUpdate(self._model, dict.fromkeys(options["update_fields"] or (), UNKNOWN), self._using)
+
+    def _upsert(
+        self, insert: Insert, instances: Sequence[Model], options: dict[str, Any]
+    ) -> tuple[BulkUpdate, list[Any]]:
+        """Repeat the statement if it updates a row that another transaction inserted too late to be read."""
+        locked_before = None
+        while True:
+            update = self._build_update(options)
+            with transaction.atomic(using=self._using):
+                rows = _run(update, insert, instances, options, using=self._using)
+                locked = set(update.pks)
+                # PostgreSQL keeps its lock on a row that had a conflict. A trigger can lock a new one too.
+                was_locked = RawSQL("xmax::text <> '0'", [], BooleanField())
+                new_pks = set(self._list_pks(rows)) - locked if locked != locked_before else set()
+                parts = select_by_keys(self._model, new_pks, self._using)
+                if not any(part.filter(was_locked).exists() for part in parts):
+                    return update, rows
+                transaction.set_rollback(True, using=self._using)
+            locked_before = locked
+
+    def _list_pks(self, rows: list[Any]) -> list[Any]:
+        meta = self._model._meta
+        return [tuple(row[-len(meta.pk_fields) :]) if meta.is_composite_pk else row[-1] for row in rows]
+
+
+def _run(
+    update: BulkUpdate, insert: Insert, instances: Sequence[Model], options: dict[str, Any], *, using: str
+) -> list[Any]:
+    """Prepare the rows that a statement is going to update, and run it."""
+    if options["update_fields"]:
+        # MariaDB takes no fields, and updates a row that has the same value for any unique one.
+        for unique in [options["unique_fields"]] if options["unique_fields"] else _list_keys(update.model):
+            for condition in _build_conflict_filters(instances, unique):
+                update.lock(QuerySet(update.model, using=using).filter(condition))
+        update.prepare()
+    return insert(instances, **options)
 
 
 def _list_keys(model: type[Model]) -> list[Sequence[Any]]:

@@ -19,11 +19,9 @@ from ..db.late_begin import begin_with_next_query
 from ..exceptions import OutboxError
 from ..pipeline.emitting.emit import to_json_value
 from ..runtime.logs import LogLimiter
-from . import collectors, observers
+from . import collectors, judged_rows, locks, observers, shared_rows
 from .affected import (
-    build_change,
     find_parents,
-    needs_state,
     prepare_changes,
     prepare_destinations,
     record_changes,
@@ -35,7 +33,7 @@ from .columns import differs, find_read_columns, may_change, split_columns
 from .instances import build_key_filters, for_each_row, load_row, read_fields
 from .link_receivers import is_announced
 from .recipients import list_ambient_arguments
-from .recording import Change
+from .recording import Change, build_change
 from .relations import LinkWatch, Watch, get_concrete_model, list_compared_fields
 from .snapshots import Occasion, get_audience, suppress_serializer_errors, take_snapshot
 
@@ -62,6 +60,7 @@ class _Target:
         uncertain: The columns whose change may do that.
         parents: The connected rows of each written row before the statement, by the latter's key.
         digests: The result of `_digest()` for the connected rows that an uncertain column can affect.
+        anchors: The parents on the path that each written row had before the statement, if they are locked.
     """
 
     binding: Binding
@@ -70,6 +69,7 @@ class _Target:
     uncertain: set[Any]
     parents: dict[Any, set[Any]] = field(default_factory=dict)
     digests: dict[Any, object] = field(default_factory=dict)
+    anchors: dict[Any, set[Any]] = field(default_factory=dict)
 
     @property
     def columns(self) -> set[Any]:
@@ -198,7 +198,11 @@ class BulkUpdate:
         changing = {pk: self._list_changing(row) for pk, row in self._rows.items()}
         for target in self._targets:
             columns = target.columns
-            target.parents = self._find_parents(target, [pk for pk in changing if changing[pk] & columns])
+            pks = [pk for pk in changing if changing[pk] & columns]
+            if any(_reads_state(target, changing[pk]) for pk in pks):
+                locks.prepare_read(target.binding, self._using)
+            target.parents = self._find_parents(target, pks)
+            target.anchors = self._find_anchors(target, pks)
             if len(self._rows) > 1:  # A single row can be saved without a limit too.
                 self._require_limit(len(set().union(*target.parents.values())), target.binding.model)
         for target in self._targets:
@@ -237,7 +241,7 @@ class BulkUpdate:
 
     def _needs_destination(self, target: _Target) -> bool:
         watch = target.watch
-        return watch is not None and watch.foreign_key in self._values and needs_state(target.binding, watch)
+        return watch is not None and watch.foreign_key in self._values and target.binding.needs_state(watch)
 
     def _find_parents(self, target: _Target, pks: Collection[Any]) -> dict[Any, set[Any]]:
         keys = {pk: self._rows[pk][target.key] for pk in pks}
@@ -247,6 +251,24 @@ class BulkUpdate:
             parents = find_parents(target.binding, target.watch, keys.values(), self._using)
         deleted = collectors.list_deleted_keys(target.binding) if self._is_cascade else set()
         return {pk: parents.get(key, set()) - deleted for pk, key in keys.items()}
+
+    def _find_anchors(self, target: _Target, pks: Collection[Any]) -> dict[Any, set[Any]]:
+        if target.watch is None or not shared_rows.locks_parents(target.binding, target.watch, self._using):
+            return {}
+        return shared_rows.find_parent_keys(
+            target.watch, [self._rows[pk][target.key] for pk in pks], self._using
+        )
+
+    def _note_anchors(self, target: _Target, watch: Watch, written: Collection[Any]) -> None:
+        columns = target.columns
+        rows = [self._rows[pk] for pk in written]
+        old_rows = {row[target.key]: {column: row[column] for column in columns} for row in rows}
+        shared_rows.note_updates(target.binding, watch, old_rows, self._using)
+        anchors = [
+            *(target.anchors.get(key, ()) for key in old_rows),
+            *self._find_anchors(target, written).values(),
+        ]
+        shared_rows.note_parents(target.binding, watch, set().union(*anchors), self._using, old_rows=old_rows)
 
     def _prepare_target(self, target: _Target, changing: Mapping[Any, set[Any]]) -> None:
         binding = target.binding
@@ -264,6 +286,8 @@ class BulkUpdate:
         columns = target.columns
         written = [pk for pk in target.parents if changed.get(pk, set()) & columns]
         parents = self._find_parents(target, written) if target.watch else {}
+        if target.watch:
+            self._note_anchors(target, target.watch, written)
         certain: set[Any] = set()
         uncertain: set[Any] = set()
         for pk in written:
@@ -275,6 +299,8 @@ class BulkUpdate:
         if compared:
             columns = set().union(*(changed[pk] for pk in written)) & target.uncertain
             _warn_if_needless(target, columns, len(unchanged) if len(unchanged) == len(compared) else None)
+        for pk in unchanged:
+            judged_rows.note_dropped(self._build_change(target, pk), self._using)
         return [self._build_change(target, pk) for pk in certain | (uncertain - unchanged)]
 
     def _build_change(self, target: _Target, pk: Any) -> Change:
@@ -301,6 +327,11 @@ class BulkUpdate:
 
         for_each_row(target.binding.model, sorted(pks), self._using, add)
         return digests
+
+
+def _reads_state(target: _Target, changing: set[Any]) -> bool:
+    """Return whether a change of these columns makes the statement serialize the connected row first."""
+    return bool(changing & target.uncertain) or _needs_state(target, changing)
 
 
 def _needs_state(target: _Target, changing: set[Any]) -> bool:

@@ -12,18 +12,19 @@ from itertools import batched
 from typing import Any, Final
 
 from django.db import models, transaction
-from django.db.models import Model, QuerySet
+from django.db.models import Model, Q, QuerySet
 from django.db.models.signals import post_delete, pre_delete
 
 from ..db.late_begin import begin_with_next_query
-from . import hooks
+from . import hooks, locks
 from .bindings import get_bindings, is_observed
 from .bulk_deletions import BulkDeletion
 from .bulk_updates import BulkUpdate
-from .instances import ROWS_PER_QUERY, select_by_keys
+from .instances import ROWS_PER_QUERY, build_key_filters, select_by_keys
 from .internals.models import (
     HAS_SIGNAL_LISTENERS,
     Collector,
+    add_filter,
     call_after_pre_delete,
     get_collected,
     get_fast_deletes,
@@ -202,7 +203,14 @@ class _Plan:
                 parts = [select_written_rows(rows, self._using)]
             else:
                 parts = select_by_keys(key.model, [instance.pk for instance in rows], self._using)
-            self._add_update(self._build_update(key, value), parts)
+            update = self._build_update(key, value)
+            self._add_update(update, parts)
+            if update and isinstance(rows, QuerySet) and locks.takes_turns(self._using):
+                # A row that another transaction attaches meanwhile must not be written without its events.
+                add_filter(
+                    rows,
+                    Q(*build_key_filters(key.model, update.pks, self._using), Q(pk__in=[]), _connector=Q.OR),
+                )
 
     def _add_update(self, update: BulkUpdate | None, parts: list[QuerySet[Any]]) -> None:
         if update is not None:

@@ -26,6 +26,7 @@ class Entry:
         is_stale: Whether a relation changed after the data was serialized. This applies only to an event that
             is written after the commit, which then serializes the row again.
         is_deleting: Whether Django is deleting the row. The snapshot is then that of the deletion's event.
+        may_be_outdated: Whether another transaction can have reported the row since that snapshot.
         is_deleted: Whether the deletion has ended. After a soft deletion, the row is still stored.
         is_removed: Whether Django's `delete()` has removed the row.
     """
@@ -41,6 +42,7 @@ class Entry:
     is_stale: bool = False
     occasion: Occasion = Occasion.OTHER
     is_deleting: bool = False
+    may_be_outdated: bool = False
     is_deleted: bool = False
     is_removed: bool = False
 

@@ -5,7 +5,7 @@ the app's database after the commit.
 """
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -17,7 +17,7 @@ from ..core.json.numbers import loads_exact
 from ..db.broken_transactions import is_broken
 from ..db.routers import SUPPORTED_VENDORS
 from ..events import get_outbox_alias, record_drafts
-from ..pipeline.emitting.emit import Draft, replace_data, serialize
+from ..pipeline.emitting.emit import Draft, EventRef, replace_data, serialize
 from ..runtime.ids import new_id
 from .contexts import run_with_variables
 from .entries import Entry
@@ -71,19 +71,38 @@ def batch_events(using: str) -> Iterator[None]:
     finally:
         try:
             if not is_broken(connections[using]):  # The project can catch a later row's error, and commit.
-                write_batch(using)
+                write_batch(using, is_last=True)
         finally:
             state.batch = None
             batch.drafts.clear()
 
 
-def write_batch(using: str) -> None:
+@contextmanager
+def before_partial_write(using: str, function: Callable[[list[Draft]], None]) -> Iterator[None]:
+    """Call `function` with the events of each statement in a block, unless they are all that remain."""
+    state = get_state(using)
+    outer_function = state.counter_lock
+    state.counter_lock = outer_function or function
+    try:
+        yield
+    finally:
+        state.counter_lock = outer_function
+
+
+def _record_part(drafts: list[Draft], using: str) -> list[EventRef]:
+    if counter_lock := get_state(using).counter_lock:
+        counter_lock(drafts)
+    return record_drafts(drafts, using)
+
+
+def write_batch(using: str, *, is_last: bool = False) -> None:
     """Write the events that wait in the current batch, if there is one."""
     if (batch := get_state(using).batch) is None:
         return
     start = next(_written_counts.newest_first(using, batch), 0)
     if drafts := batch.drafts[start:]:
-        record_drafts(drafts, using)
+        record = record_drafts if is_last else _record_part
+        record(drafts, using)
         batch.size = 0
         if len(get_blocks(connections[using])) == batch.depth:
             batch.drafts.clear()
@@ -117,7 +136,7 @@ def write_event(entry: Entry, draft: Draft, using: str) -> None:
         return
     if not writes_after_commit(using):
         write_batch(using)
-        (ref,) = record_drafts([draft], using)
+        (ref,) = _record_part([draft], using)
         # If `created` is false, the event ID was already in use. That earlier event must not be changed.
         entry.event_id = ref.id if ref.created else None
         return

@@ -55,6 +55,8 @@ def _watch_parents(watch: Watch) -> Iterator[RowWatch]:
                     fields=fields,
                     keys=frozenset({parent._meta.pk}),
                     child=watch.model,
+                    parent=None,
+                    is_shared=bool(watch.path),
                 )
 
 
@@ -108,12 +110,14 @@ def _build_watches(paths: list[_Path], *, lead_to_tenant: bool) -> list[Watch]:
     for path in paths:
         prefix = ""
         for depth, relation in enumerate(path.relations, start=1):
+            route = path.relations[:depth]
             if relation.many_to_many:
                 is_reverse = isinstance(relation, ForeignObjectRel)
                 field = relation.field if is_reverse else relation
-                watches.append(LinkWatch(field.remote_field.through, prefix, field, is_reverse))
+                watches.append(
+                    LinkWatch(field.remote_field.through, prefix, field, is_reverse, _get_parent(route))
+                )
             prefix = f"{prefix}{relation.name}__"
-            route = path.relations[:depth]
             watch = _build_row_watch(route, prefix, paths)
             watches.append(replace(watch, leads_to_tenant=lead_to_tenant and all(map(_is_single, route))))
     return watches
@@ -172,7 +176,13 @@ def _build_row_watch(route: list[Any], prefix: str, paths: list[_Path]) -> RowWa
         path="__".join(map(get_accessor, route)),
         fields=frozenset(fields),
         keys=frozenset(keys),
+        parent=_get_parent(route),
+        is_shared=not _leads_to_children(relation),
     )
+
+
+def _get_parent(route: list[Any]) -> type[Model] | None:
+    return get_concrete_model(route[-2].related_model) if len(route) > 1 else None
 
 
 def _leads_to_children(relation: Any) -> bool:

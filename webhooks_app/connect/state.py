@@ -1,5 +1,6 @@
 """What the package knows about one database connection."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, ref
@@ -8,6 +9,7 @@ from django.db import connections
 from django.db.models import Model
 
 if TYPE_CHECKING:
+    from ..pipeline.emitting.emit import Draft
     from .announcements import DeletionLog
     from .changes import Deferral
     from .history import TransactionValues
@@ -27,6 +29,7 @@ class ConnectionState:
         deletion_log: The log of `deleted` events, which exists while an announcement refers to it.
         loaded_rows: The rows that have been read ahead, by model and primary key.
         batch: The events that are about to be written together.
+        counter_lock: The function that must run before a statement writes only some of the waiting events.
     """
 
     values: TransactionValues | None = None
@@ -36,6 +39,7 @@ class ConnectionState:
     deletion_log: ref[DeletionLog] | None = None
     loaded_rows: dict[tuple[type[Model], Any], Model] = field(default_factory=dict)
     batch: EventBatch | None = None
+    counter_lock: Callable[[list[Draft]], None] | None = None
 
 
 _states: WeakKeyDictionary[Any, ConnectionState] = WeakKeyDictionary()

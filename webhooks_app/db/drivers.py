@@ -22,6 +22,24 @@ def sqlstate(error: BaseException) -> str | None:
     return getattr(cause, "sqlstate", getattr(cause, "pgcode", ""))
 
 
+def fetch_last_row(connection: Any, statements: str) -> Any:
+    """Send statements to PostgreSQL in a single round trip, and return the first row of the last one."""
+    with connection.cursor() as cursor:
+        if not is_psycopg3(connection):
+            cursor.execute(statements)
+            return cursor.fetchone()
+        driver = connection.connection
+        threshold = driver.prepare_threshold
+        driver.prepare_threshold = None  # A prepared statement cannot contain several.
+        try:
+            cursor.execute(statements)
+        finally:
+            driver.prepare_threshold = threshold
+        while cursor.nextset():
+            pass
+        return cursor.fetchone()
+
+
 def execute_directly(connection: Any, statements: str) -> None:
     """Send one or more statements to PostgreSQL in a single round trip, without preparing them."""
     with connection.wrap_database_errors:

@@ -4,7 +4,7 @@ from .access import ApiKey, AuditEntry, IdempotencyRecord, Partner, Tenant
 from .aws import AwsExternalId
 from .delivery import Attempt, Delivery, Evidence, Receipt
 from .endpoint import Downtime, Endpoint, EndpointSecret, EndpointState
-from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
+from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent, RowLock
 from .inbound import HandlerRun, InboundEvent
 from .inbound_account import InboundAccount
 from .incident import DeferredEmail, Incident
@@ -42,6 +42,7 @@ __all__ = [
     "Receipt",
     "ReceivedEvent",
     "RefusedRecord",
+    "RowLock",
     "Statistic",
     "Tenant",
     "TopicSubscription",

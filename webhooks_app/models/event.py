@@ -169,6 +169,20 @@ class OwnerSequence(models.Model):
         return f"{self.kind}/{self.owner_id}: {self.last}"
 
 
+class RowLock(models.Model):
+    """A lock that stands for a row of the project, on PostgreSQL. See `connect.turns`.
+
+    `key` is a hash of the row's table and primary key. `transaction_id` is the last transaction that held the
+    lock exclusively, or 0. A missing lock is created when it is needed.
+    """
+
+    key = models.BigIntegerField(primary_key=True)
+    transaction_id = models.BigIntegerField()
+
+    def __str__(self) -> str:
+        return str(self.key)
+
+
 class ReceivedEvent(models.Model):
     """The ID of a handled incoming webhook, kept for deduplication by `webhooks_app.inbound.verification`."""
 
@@ -262,6 +276,10 @@ class OutboxEntry(models.Model):
             ),
             models.Index(
                 fields=["id"], name="webhooks_outbox_set_aside", condition=Q(set_aside_at__isnull=False)
+            ),
+            # See `connect.last_events`. The events of `emit()` have no row, and are not in this index.
+            models.Index(
+                fields=["row_key", "id"], name="webhooks_outbox_by_row", condition=Q(row_key__gt="")
             ),
         ]
         constraints = [

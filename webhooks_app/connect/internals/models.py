@@ -152,6 +152,12 @@ def remove_filters(queryset: QuerySet[Any], using: str) -> QuerySet[Any]:
     return QuerySet(queryset.model, query=query, using=using)
 
 
+def add_filter(queryset: QuerySet[Any], condition: Q) -> None:
+    """Narrow a queryset itself, instead of a copy."""
+    queryset.query.add_q(condition)
+    queryset._result_cache = None
+
+
 def mark_as_written(queryset: Any) -> None:
     """Make a queryset run its query again, on the database for writes, as after its `update()`."""
     queryset._for_write = True

@@ -6,13 +6,14 @@ the outbox as their sequence numbers.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from django.db import transaction
 from django.db.models import F, Model
 
 from ...db.dialect import Fragment
+from ...db.dialect.postgresql import format_array_literal
 from ...db.transactions import Tx
 from ...models import OwnerSequence
 
@@ -48,6 +49,14 @@ _READ_COUNTERS: Final = """
     SELECT tenant_id, kind, owner_id, o.last
     FROM %(keys)s
     JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)
+"""
+_LOCK_COUNTERS: Final = """
+    INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+    SELECT *, 0
+    FROM unnest(%s::text[], %s::text[], %s::text[])
+    ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE
+    SET last = o.last
+    WHERE false
 """
 # The statements for MySQL, which has no RETURNING.
 _KEYS_PER_CONDITION: Final = 500
@@ -142,11 +151,21 @@ def create_counters(tx: Tx, owners: Sequence[SequenceOwner | None]) -> None:
     """
     if tx.dialect.supports_returning:
         return
-    key_groups = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
     # The order of the locks is the same as in `allocate()`.
-    first = {owner.key for owner in owners if owner} | {base for base, *_ in key_groups}
-    for keys in (first, {key for key_group in key_groups for key in key_group} - first):
+    first = list_locked_keys(owners)
+    for keys in (first, {key for owner in owners if owner for key in owner.equivalent_keys()} - first):
         _upsert(tx, dict.fromkeys(keys, 0))
+
+
+def list_locked_keys(owners: Iterable[SequenceOwner | None]) -> set[CounterKey]:
+    """Return the counters that `allocate()` locks for these owners."""
+    return {key for owner in owners if owner for key in (owner.key, *owner.equivalent_keys()[:1])}
+
+
+def build_counter_lock(keys: Collection[CounterKey]) -> Fragment:
+    """Return a statement for PostgreSQL that creates and locks counters in the order of `allocate()`."""
+    columns = zip(*sorted(keys), strict=True)
+    return Fragment(_LOCK_COUNTERS, [format_array_literal("text", column) for column in columns])
 
 
 def raise_counters(tx: Tx, minimums: Mapping[CounterKey, int]) -> None:

@@ -1,0 +1,66 @@
+"""Remember the rows whose changes were judged before their turn, without seeing the concurrent ones."""
+
+from itertools import takewhile
+from typing import Any, Final, NamedTuple
+
+from ..db.schemas import get_active_tenant
+from . import locks
+from .bindings import ConnectedRow
+from .history import TransactionHistory
+from .recording import Change
+
+CONCURRENT_CHANGES: Final = "concurrent changes"
+
+
+class Judgment(NamedTuple):
+    """A row's change. It has either been recorded early, or been dropped because it altered no event."""
+
+    row: ConnectedRow
+    change: Change
+    active_tenant: Any
+    is_recorded: bool
+
+    def build_recheck(self) -> Change:
+        """Return the change that makes the row's last event show its current state."""
+        change = self.change
+        return Change(
+            change.binding,
+            change.pk,
+            is_indirect=True,
+            tolerated_as=CONCURRENT_CHANGES,
+            attributes=change.attributes,
+            variables=change.variables,
+        )
+
+
+# None marks the point up to which the rows have had their turn.
+_judgments: TransactionHistory[Judgment | None] = TransactionHistory()
+
+
+def note_dropped(change: Change, using: str) -> None:
+    """Remember a change that alters no event. Together with a concurrent one, it may."""
+    if locks.has_own_lock(change.binding, using):
+        row = change.binding.identify_row(change.pk, using)
+        _judgments.add(using, None, Judgment(row, change, get_active_tenant(using), is_recorded=False))
+
+
+def note_recorded(row: ConnectedRow, change: Change, active_tenant: Any, using: str) -> None:
+    """Remember a change that is recorded before the anchors of its row are locked."""
+    _judgments.add(using, None, Judgment(row, change, active_tenant, is_recorded=True))
+
+
+def has_judgments(using: str) -> bool:
+    """Return whether any row is waiting for its turn."""
+    return next(_judgments.newest_first(using, None), None) is not None
+
+
+def list_judgments(using: str) -> dict[ConnectedRow, Judgment]:
+    """Return each waiting row's last recorded change, or else its last dropped one."""
+    found = [judgment for judgment in takewhile(bool, _judgments.newest_first(using, None)) if judgment]
+    ordered = sorted(found[::-1], key=lambda judgment: judgment.is_recorded)
+    return {judgment.row: judgment for judgment in ordered}
+
+
+def clear(using: str) -> None:
+    """Note that the waiting rows have had their turn."""
+    _judgments.add(using, None, None)

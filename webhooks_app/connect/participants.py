@@ -1,0 +1,37 @@
+"""The connected rows that take part in a turn."""
+
+from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import Any
+
+from ..db.schemas import activate_tenant
+from .bindings import Binding, ConnectedRow, rank_bindings
+from .recording import Change
+
+
+@dataclass(slots=True)
+class Participants:
+    """Each row with its changes, and with the tenant that django-tenants must activate for it."""
+
+    changes: dict[ConnectedRow, list[Change]]
+    tenants: dict[ConnectedRow, Any]
+    using: str
+
+    def add(self, row: ConnectedRow, change: Change, active_tenant: Any) -> None:
+        """Add a row that has no waiting change."""
+        self.changes[row] = [change]
+        self.tenants[row] = active_tenant
+
+    def activate(self, row: ConnectedRow) -> AbstractContextManager[None]:
+        """Return a context manager that activates the row's tenant."""
+        return activate_tenant(self.tenants[row], self.using)
+
+    def group(self, rows: Collection[ConnectedRow]) -> Iterator[tuple[Binding, list[ConnectedRow]]]:
+        """Yield the rows of each binding and schema, in the order of their locks."""
+        groups: dict[tuple[Binding, str], list[ConnectedRow]] = {}
+        for row in rows:
+            groups.setdefault((row.binding, row.schema or ""), []).append(row)
+        ranks = rank_bindings() if len(groups) > 1 else {}
+        for binding, schema in sorted(groups, key=lambda key: (ranks.get(key[0], 0), key[1])):
+            yield binding, sorted(groups[binding, schema], key=lambda row: row.pk)

@@ -1,0 +1,383 @@
+"""Make PostgreSQL's transactions take turns with a connected row, without locking a row of the project.
+
+A transaction takes the app's locks when it is about to commit, after its deferred key checks. It then waits
+for nothing that the project holds. The locks have one order:
+
+1. The connected rows. The later holder serializes what the earlier one has committed.
+2. The sequence counters.
+3. The anchors on the paths of those rows, which `shared_rows` defines. They are shared, unless the
+   transaction has written through them. It then finds the rows that others have attached in the meantime.
+
+If the last step shows that further locks are needed, the transaction takes them only if they are free.
+Otherwise it releases all of them, and starts again.
+
+An event that `emit()` forces out early takes only the first two kinds. Its row is serialized again before the
+commit if an anchor has changed since.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+from django.db import OperationalError, connections
+from django.db.models import Model
+
+from ..db.dialect import Fragment
+from ..db.drivers import execute_directly, sqlstate
+from ..db.schemas import activate_tenant, get_active_tenant, get_schema
+from ..events import join_transaction
+from ..models import RowLock
+from ..pipeline.emitting.emit import Draft
+from ..pipeline.emitting.sequences import CounterKey, build_counter_lock
+from . import judged_rows, last_events, locks, shared_rows
+from .bindings import CREATED, DELETED, ConnectedRow
+from .contexts import run_with_variables
+from .counters import has_shared_owner, list_draft_counters, predict_counters
+from .entries import find_last_entry, has_open_event
+from .instances import build_row_query, keep_values, lock_row, select_by_keys, set_loaded_rows_aside
+from .internals.transactions import is_committed_on_exit
+from .locks import Read
+from .participants import Participants
+from .shared_rows import SharedWrite
+from .suppression import has_suppressed
+
+# After this many starts, a transaction waits for a further lock, at the risk of a deadlock.
+MAX_STARTS: Final = 10
+_LOCK_NOT_AVAILABLE: Final = "55P03"
+_SAVEPOINT: Final = "SAVEPOINT webhooks_app_turn"
+
+
+class _StricterIsolation(Exception):
+    """The transaction's level is not READ COMMITTED, so no lock has been taken."""
+
+
+@dataclass(slots=True)
+class _Held:
+    """The locks of one start, and what they have shown.
+
+    Attributes:
+        moment: When the anchors were last read.
+        event_ids: The events that other transactions have written since the states of their rows were read.
+        contended: The locks of rows and anchors that others have held since the judged rows were read.
+    """
+
+    rows: set[ConnectedRow] = field(default_factory=set)
+    counters: set[CounterKey] = field(default_factory=set)
+    anchors: set[int] = field(default_factory=set)
+    can_wait: bool = True
+    moment: str = ""
+    lock_timeout: str = ""
+    event_ids: set[int] = field(default_factory=set)
+    contended: set[int] = field(default_factory=set)
+
+
+def is_due(using: str) -> bool:
+    """Return whether the transaction needs a turn even if no change is waiting."""
+    return shared_rows.has_writes(using) or judged_rows.has_judgments(using)
+
+
+def lock_row_alone(row: ConnectedRow, using: str) -> None:
+    """Keep others from writing a row's events, in a transaction that does not change the row."""
+    if locks.has_own_lock(row.binding, using):
+        key = locks.build_row_key(row)
+        status = locks.read_status(using)
+        locks.run(using, [locks.lock_rows([key])], [status], claimed=[key])
+        if status.values[0] == "true":
+            return
+    lock_row(row.binding.model, row.pk, using)
+
+
+class Turn:
+    """The locks for recording the changes of `participants`. It adds the rows that can need an event too.
+
+    Args:
+        is_final: Whether the project writes nothing more in this transaction.
+    """
+
+    def __init__(self, participants: Participants, *, is_final: bool) -> None:
+        self._participants = participants
+        self._changes = participants.changes
+        self._using = using = participants.using
+        self._is_final = is_final
+        self._writes = shared_rows.list_writes(using) if is_final else []
+        self._judgments = judged_rows.list_judgments(using) if is_final else {}
+        self._unchanged_rows = self._judgments.keys() - self._changes.keys()
+        for row in self._unchanged_rows:
+            participants.add(row, self._judgments[row].build_recheck(), self._judgments[row].active_tenant)
+        self._late_rows: list[ConnectedRow] = []
+        self._held = _Held()
+
+    def take(self) -> list[ConnectedRow] | None:
+        """Take the locks, and return the added rows whose change is due. None means that none were taken."""
+        try:
+            with join_transaction(self._using, "emit"):
+                self._lock()
+        except _StricterIsolation:
+            return None
+        last_events.apply_events(self._participants, self._changes, self._held.event_ids)
+        if self._is_final:
+            return self._finish()
+        for binding, rows in self._participants.group(self._held.rows):
+            for row in rows if shared_rows.list_anchors(binding) else ():
+                locks.note_moment(self._using, self._held.moment)
+                judged_rows.note_recorded(
+                    row, self._changes[row][-1], self._participants.tenants[row], self._using
+                )
+        return []
+
+    def lock_counters(self, drafts: Collection[Draft]) -> None:
+        """Lock all counters in order, before the first of several statements that write the events."""
+        if not self._held.counters and any(has_shared_owner(row.binding) for row in self._changes):
+            with set_loaded_rows_aside(self._using):
+                counters = predict_counters(self._participants, self._changes) | list_draft_counters(drafts)
+            self._held.counters = counters
+            if len(counters) > 1:
+                locks.run(self._using, [build_counter_lock(counters)])
+
+    def _lock(self) -> None:
+        using = self._using
+        bindings = {row.binding for row in self._changes}
+        has_anchors = bool(self._writes) or any(map(shared_rows.list_anchors, bindings))
+        has_locks = has_anchors or any(
+            has_shared_owner(binding) or locks.has_own_lock(binding, using) for binding in bindings
+        )
+        is_committing = self._is_final and is_committed_on_exit(connections[using])
+        opening = [locks.CHECK_KEYS] if is_committing and has_locks else []
+        if is_committing and has_anchors:
+            opening.append(Fragment(_SAVEPOINT))
+            for _ in range(MAX_STARTS - 1):
+                try:
+                    return self._start(opening, can_restart=True)
+                except OperationalError as error:
+                    if self._held.can_wait or sqlstate(error) != _LOCK_NOT_AVAILABLE:
+                        raise
+                execute_directly(connections[using], f"ROLLBACK TO {_SAVEPOINT}")
+                self._held = _Held()
+                opening = []
+        return self._start(opening, can_restart=False)
+
+    def _start(self, opening: list[Fragment], *, can_restart: bool) -> None:
+        held = self._held
+        rows = list(self._changes)
+        while True:
+            anchors = self._lock_rows(opening, rows)
+            if not (anchors or held.anchors):
+                return
+            keeps_row = len(self._changes) == 1 and not self._writes
+            counters = predict_counters(self._participants, rows, keeps_row=keeps_row) - held.counters
+            rows = self._lock_anchors(counters, anchors) if anchors or counters else []
+            if not rows:
+                return
+            opening = []
+            held.can_wait = not can_restart
+
+    def _lock_rows(self, opening: list[Fragment], rows: list[ConnectedRow]) -> dict[int, bool]:
+        """Return the missing locks of the anchors, and whether each is exclusive."""
+        using = self._using
+        held = self._held
+        keys, removed_keys = self._list_row_locks([row for row in rows if row not in held.rows])
+        since = locks.get_moment(using)
+        doubtful = [row for row in rows if since and self._may_be_reported(row, is_locked=row in keys)]
+        anchor_reads = self._build_anchor_reads(rows) if self._is_final else []
+        if not (opening or keys or doubtful or anchor_reads):
+            return {}
+        status = locks.read_status(using)
+        row_keys = last_events.index_by_row_key(self._participants, doubtful)
+        events = [locks.read(last_events.find_last_events(row_keys, since), using)] if doubtful else []
+        contended = [locks.read_contended(keys.values(), since, using)] if since and self._judgments else []
+        statements = [*opening, locks.lock_rows(list(dict.fromkeys(keys.values())))] if keys else opening
+        only_row = self._get_only_row()
+        values = locks.run(
+            using,
+            self._limit_waits([*statements, locks.remove(removed_keys)] if removed_keys else statements),
+            [status, *events, *contended, *(read for read, _, _, _ in anchor_reads)],
+            claimed=keys.values(),
+            row_query=only_row and build_row_query(only_row.binding.model, only_row.pk, using),
+        )
+        is_read_committed, held.moment, held.lock_timeout = status.values
+        if is_read_committed != "true":
+            raise _StricterIsolation
+        if only_row and values:
+            keep_values(only_row.binding.model, values, using)
+        held.rows.update(keys)
+        held.event_ids.update(*(read.values for read in events))
+        held.contended.update(*(read.values for read in contended))
+        anchors = {
+            locks.build_shared_key(model, schema, text): is_exclusive
+            for read, model, schema, is_exclusive in anchor_reads
+            for text in read.values
+            if text is not None
+        }
+        return {key: anchors[key] for key in anchors.keys() - held.anchors}
+
+    def _lock_anchors(self, counters: set[CounterKey], anchors: dict[int, bool]) -> list[ConnectedRow]:
+        """Return the rows whose anchors and counters are not certain to be locked yet."""
+        using = self._using
+        held = self._held
+        changed = locks.read_contended(anchors, held.moment, using)
+        since = locks.get_moment(using)
+        contended = [locks.read_contended(anchors, since, using)] if since and self._judgments else []
+        attached = [] if held.anchors else self._build_attached_reads()
+        statements = [build_counter_lock(counters)] if counters else []
+        locks.run(
+            using,
+            self._limit_waits([*statements, locks.lock_shared_rows(anchors)]),
+            [changed, *contended, *(read for read, _, _ in attached)],
+            claimed=[key for key, is_exclusive in anchors.items() if is_exclusive],
+        )
+        held.counters |= counters
+        held.anchors.update(anchors)
+        held.contended.update(*(read.values for read in contended))
+        known = {(row.binding, row.schema, str(row.pk)) for row in self._changes} if attached else set()
+        late_rows = [
+            row
+            for read, write, schema in attached
+            if any((write.change.binding, schema, text) not in known for text in read.values)
+            for row in self._add_late_rows(write)
+        ]
+        return list(self._changes) if changed.values else late_rows
+
+    def _limit_waits(self, statements: list[Fragment]) -> Sequence[Fragment]:
+        """Make statements fail instead of waiting if their locks are out of order. INSERT has no NOWAIT."""
+        if self._held.can_wait:
+            return statements
+        restore = Fragment("SELECT set_config('lock_timeout', %s, true)", [self._held.lock_timeout])
+        return [Fragment("SET LOCAL lock_timeout = '2ms'"), *statements, restore]
+
+    def _list_row_locks(self, rows: list[ConnectedRow]) -> tuple[dict[ConnectedRow, int], list[int]]:
+        """Return the lock of each row that needs one, in order, and those of the rows that are gone."""
+        using = self._using
+        keys = {}
+        removed_keys = []
+        for binding, group in self._participants.group(rows):
+            if not locks.has_own_lock(binding, using):
+                continue
+            with self._participants.activate(group[0]):
+                for row in group:
+                    if self._is_final or not has_open_event(binding, row.pk, using):
+                        keys[row] = locks.build_row_key(row)
+                    last = find_last_entry(binding, row.pk, using) if self._is_deleted(row) else None
+                    if last and last.is_removed:
+                        removed_keys.append(locks.build_row_key(row))
+        return keys, removed_keys
+
+    def _is_deleted(self, row: ConnectedRow) -> bool:
+        return self._changes[row][-1].action == DELETED
+
+    def _may_be_reported(self, row: ConnectedRow, *, is_locked: bool) -> bool:
+        """Return whether the row's events depend on a state that another transaction can have replaced."""
+        action = self._changes[row][0].action
+        is_stateful = row.binding.compares_states or row.binding.follows_moves
+        return is_stateful and (action == DELETED or (is_locked and action != CREATED))
+
+    def _get_only_row(self) -> ConnectedRow | None:
+        """Return the row that is read together with its lock, which saves a round trip."""
+        if len(self._changes) != 1 or self._writes:
+            return None
+        (row,) = self._changes
+        is_active = self._participants.tenants[row] is get_active_tenant(self._using)
+        return row if is_active and not self._is_deleted(row) else None
+
+    def _build_anchor_reads(
+        self, rows: list[ConnectedRow]
+    ) -> list[tuple[Read, type[Model], str | None, bool]]:
+        """Return each read with the anchors' model and schema, and whether their locks are exclusive."""
+        using = self._using
+        reads = []
+        for binding, group in self._participants.group(rows):
+            anchors = shared_rows.list_anchors(binding)
+            pks = [row.pk for row in group if not self._is_deleted(row)] if anchors else []
+            with self._participants.activate(group[0]):
+                reads += [
+                    (locks.read_keys(part, prefix, model, using), model, get_schema(model, using), False)
+                    for part in select_by_keys(binding.model, pks, using)
+                    for model, prefix in anchors
+                ]
+        for write in [] if self._held.anchors else self._writes:  # These come last, and take precedence.
+            model = write.anchor.model
+            with activate_tenant(write.active_tenant, using):
+                reads += [
+                    (locks.read_keys(part, "", model, using), model, get_schema(model, using), True)
+                    for part in select_by_keys(model, write.pks, using)
+                ]
+        return reads
+
+    def _build_attached_reads(self) -> list[tuple[Read, SharedWrite, str | None]]:
+        using = self._using
+        reads = []
+        for write in self._writes:
+            model = write.change.binding.model
+            with activate_tenant(write.active_tenant, using):
+                reads += [
+                    (locks.read_keys(part, "", model, using), write, get_schema(model, using))
+                    for part in write.select_attached(using)
+                ]
+        return reads
+
+    def _add_late_rows(self, write: SharedWrite) -> list[ConnectedRow]:
+        """Add the rows that have been attached to an anchor since the write, and return them."""
+        using = self._using
+        with activate_tenant(write.active_tenant, using):
+            pks = {pk for part in write.select_attached(using) for pk in part.values_list("pk", flat=True)}
+            found = [write.change.binding.identify_row(pk, using) for pk in sorted(pks)]
+        rows = [row for row in found if row not in self._changes]
+        if has_suppressed(using):  # Unlike the rows of other transactions, its own new ones have no lock.
+            by_key = {locks.build_row_key(row): row for row in rows}
+            rows = [by_key[lock.key] for part in select_by_keys(RowLock, by_key, using) for lock in part]
+        for row in rows:
+            self._participants.add(row, replace(write.change, pk=row.pk), write.active_tenant)
+        self._late_rows += rows
+        return rows
+
+    def _finish(self) -> list[ConnectedRow]:
+        if not (self._writes or self._judgments):
+            return []
+        using = self._using
+        shared_rows.clear_writes(using)
+        judged_rows.clear(using)
+        contended = self._held.contended
+        has_changed_anchor = not contended.isdisjoint(self._held.anchors)
+        outdated = [
+            row
+            for row in (self._judgments if contended else ())
+            if has_changed_anchor or locks.build_row_key(row) in contended
+        ]
+        self._find_known_states([row for row in outdated if self._judgments[row].is_recorded])
+        return [
+            *(row for row in outdated if row in self._unchanged_rows and self._is_stored(row)),
+            *self._late_rows,
+        ]
+
+    def _is_stored(self, row: ConnectedRow) -> bool:
+        with self._participants.activate(row):
+            last = find_last_entry(row.binding, row.pk, self._using)
+        return not (last and last.is_deleted)
+
+    def _find_known_states(self, early_rows: list[ConnectedRow]) -> None:
+        """Only its last event says who has a row that was serialized too early, or found too late."""
+        using = self._using
+        stateful = {
+            write.change.binding for write in self._writes if write.change.binding.needs_state(write.watch)
+        }
+        late_rows = [row for row in self._late_rows if row.binding in stateful]
+        rows = late_rows + [
+            row
+            for row in early_rows
+            # A binding that compares states remembers what its early event has reported.
+            if (
+                self._changes[row][0].action == DELETED
+                if row.binding.compares_states
+                else row.binding.follows_moves
+            )
+        ]
+        if not rows:
+            return
+        events = locks.read(
+            last_events.find_last_events(last_events.index_by_row_key(self._participants, rows)), using
+        )
+        locks.run(using, [], [events])
+        for row in set(late_rows) - last_events.apply_events(self._participants, rows, events.values):
+            with self._participants.activate(row):
+                restore = partial(last_events.restore_state, row, self._writes, using)
+                run_with_variables(self._changes[row][0].variables, restore)

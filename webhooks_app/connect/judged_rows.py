@@ -1,6 +1,5 @@
 """Remember the rows whose changes were judged before their turn, without seeing the concurrent ones."""
 
-from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from ..db.schemas import get_active_tenant
@@ -56,9 +55,14 @@ def has_judgments(using: str) -> bool:
 
 def list_judgments(using: str) -> dict[ConnectedRow, Judgment]:
     """Return each waiting row's last recorded change, or else its last dropped one."""
-    found = [judgment for judgment in takewhile(bool, _judgments.newest_first(using, None)) if judgment]
-    ordered = sorted(found[::-1], key=lambda judgment: judgment.is_recorded)
-    return {judgment.row: judgment for judgment in ordered}
+    found: dict[ConnectedRow, Judgment] = {}
+    for judgment in _judgments.newest_first(using, None):
+        if judgment is None:
+            break
+        later = found.get(judgment.row)
+        if later is None or (judgment.is_recorded and not later.is_recorded):
+            found[judgment.row] = judgment
+    return found
 
 
 def clear(using: str) -> None:

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from ..db.schemas import get_active_tenant
 from ..pipeline.emitting.sequences import base_model
-from .bindings import Binding, registry
+from .bindings import Binding, ConnectedRow, registry
 from .entries import Entry
 from .history import TransactionHistory
 from .state import get_state
@@ -23,7 +23,7 @@ class Report(NamedTuple):
 # The key is the result of `Binding.identify_row()`.
 Reports = dict[Hashable, Report]
 
-_uncommitted: TransactionHistory[tuple[Hashable, list[Hashable], Report]] = TransactionHistory()
+_uncommitted: TransactionHistory[tuple[ConnectedRow, list[ConnectedRow], Report]] = TransactionHistory()
 
 
 @contextmanager

@@ -194,8 +194,10 @@ def is_waiting_for_a_lock():
 
 @pytest.mark.slow
 @pytest.mark.pg
-@pytest.mark.parametrize("second", ["save line", "delete line", "delete order"])
-@pytest.mark.parametrize("first", ["line", "order"])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [("line", "save line"), ("line", "delete line"), ("line", "delete order"), ("order", "delete order")],
+)
 def test_writer_waits_for_a_locked_row_without_deadlock(tables, until, first, second):
     connect_orders()
     line = Order.objects.create().lines.create()

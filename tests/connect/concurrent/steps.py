@@ -53,8 +53,12 @@ class Transaction:
     def note_serialization(self):
         self._rows_until_pause -= 1
         if self._rows_until_pause == 0:
-            self._paused.set()
-            assert self._resumed.wait(TIMEOUT_SECONDS), "The transaction was not resumed."
+            self.pause()
+
+    def pause(self):
+        """Wait in the transaction's own thread, unless it has been resumed."""
+        self._paused.set()
+        assert self._resumed.wait(TIMEOUT_SECONDS), "The transaction was not resumed."
 
     def is_idle(self):
         is_paused = self._paused.is_set() and not self._resumed.is_set()

@@ -1,0 +1,279 @@
+"""Which locks a transaction takes, what they cost, and where they work."""
+
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import pytest
+from django.db import IntegrityError, connection, connections, transaction
+from psycopg import IsolationLevel
+
+from scripts.services import PgBouncer
+from tests.support.connect.model_events import count_queries, events
+from tests.support.plugins.servers import requires
+from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import emit, suppress_model_events
+from webhooks_app.connect import outbox
+from webhooks_app.models import OutboxEntry, RowLock
+
+from .configurations import Configuration
+from .models import Customer, Order, Product, Tag
+from .shop import change, create_order, create_shop, load
+from .workers import Worker
+
+pytestmark = pytest.mark.pg
+
+
+@pytest.fixture
+def thread_settings(monkeypatch):
+    """The settings that new threads get. The connection of the test keeps the original ones."""
+    settings = connections.settings["default"]
+    settings = {**settings, "OPTIONS": {**settings["OPTIONS"]}}
+    monkeypatch.setitem(connections.settings, "default", settings)
+    return settings
+
+
+def run_sql(statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchone() if cursor.description else None
+
+
+def test_lock_of_the_project_on_an_order_does_not_delay_its_lines(schedule):
+    schedule.connect(Configuration())
+    shop = create_shop()
+    holder, writer = schedule.begin(2)
+    holder.write(lambda: Order.objects.select_for_update(no_key=True).get())
+    writer.write(change, shop.line, name="new")
+    writer.commit()
+    assert writer.future.done()
+    holder.commit()
+    schedule.check()
+
+
+def test_large_commit_neither_fills_the_lock_table_nor_delays_another_tenant(schedule):
+    schedule.connect(
+        Configuration(), lambda order: {"id": order.pk}, related=["customer__email", "tags__name"]
+    )
+    shop = create_shop()
+    tag = Tag.objects.create()
+    shop.order.tags.add(tag)
+    customers = Customer.objects.bulk_create(Customer(organization=shop.organizations[1]) for _ in range(150))
+    large, small = schedule.begin(2)
+    large.write(Order.objects.bulk_create, [Order(customer=customer) for customer in customers])
+    large.write(lambda: tag.orders.add(*Order.objects.exclude(pk=shop.order.pk)))
+    large.write(Customer.objects.filter(pk__gte=customers[0].pk).update, email="new")
+    large.commit(pause_after=1)
+    assert run_sql(f"SELECT count(*) FROM pg_locks WHERE pid = {large.worker.pid}")[0] < 50
+    small.write(change, shop.customers[0], email="new")
+    small.write(lambda: create_order(shop.customers[0]).tags.add(tag))
+    small.commit()
+    assert small.future.done()
+    assert not large.future.done()
+    schedule.check()
+
+
+@pytest.mark.parametrize("owner", ["none", "row", "parent"])
+def test_late_row_whose_lock_is_held_by_a_transaction_that_waits_for_the_anchor(schedule, owner):
+    schedule.connect(Configuration(owner=owner))
+    shop = create_shop()
+    mover, holder = schedule.begin(2)
+    mover.write(change, shop.customers[1], organization=shop.organizations[2])
+    order = create_order(shop.customers[1])
+    holder.write(change, order, name="held")
+    holder.write(emit, "explicit", {})
+    mover.commit()
+    assert not mover.future.done()
+    holder.commit()
+    schedule.check()
+
+
+def test_lock_timeout_of_the_project_survives_a_late_row(schedule):
+    timeouts = set()
+
+    def serialize(order):
+        timeouts.add(run_sql("SHOW lock_timeout")[0])
+        return {"id": order.pk}
+
+    schedule.connect(Configuration(), serialize)
+    shop = create_shop()
+    (mover,) = schedule.begin(1)
+    mover.write(run_sql, "SET LOCAL lock_timeout = '77s'")
+    mover.write(change, shop.customers[1], organization=shop.organizations[2])
+    create_order(shop.customers[1])
+    timeouts.clear()
+    mover.commit()
+    assert timeouts == {"77s"}
+    schedule.check()
+
+
+@pytest.mark.parametrize("attachment", ["created", "suppressed"])
+def test_late_row_whose_event_is_gone_leaves_its_tenant_with_the_data_that_it_had(schedule, attachment):
+    schedule.connect(Configuration())
+    shop = create_shop()
+    change(shop.organizations[2], name="secret")
+    (mover,) = schedule.begin(1)
+    mover.write(change, shop.customers[1], organization=shop.organizations[2])
+    if attachment == "created":
+        create_order(shop.customers[1])
+    else:
+        with suppress_model_events():
+            create_order(shop.customers[1])
+    schedule.mirror.receive()
+    schedule.mirror.rows = schedule.read_database()
+    OutboxEntry.objects.all().delete()
+    mover.commit()
+    schedule.check()
+    assert [(action, data["organization"]) for action, data in events()] == [
+        ("deleted", "old"),
+        ("created", "secret"),
+    ]
+
+
+def test_suppressed_row_of_the_same_transaction_is_not_late(tables):
+    Configuration().connect()
+    customer = create_shop().customers[1]
+    OutboxEntry.objects.all().delete()
+    with transaction.atomic():
+        change(customer, email="new")
+        with suppress_model_events():
+            create_order(customer)
+    assert events() == []
+
+
+@pytest.mark.parametrize("split_by", ["size", "event_id"])
+def test_counters_are_locked_in_order_if_the_events_take_several_statements(schedule, monkeypatch, split_by):
+    options = {"related": [], "tenant": "customer_id", "include_many_to_many": False}
+    if split_by == "size":
+        monkeypatch.setattr(outbox, "MAX_BATCH_BYTES", 0)
+    else:
+        options["event_id"] = lambda order: f"{order.pk}-{order.name}"
+    schedule.connect(Configuration(owner="parent"), lambda order: {"id": order.pk}, **options)
+    customers = create_shop().customers[:2]
+    first, second = schedule.begin(2)
+    for one, other in zip(customers, reversed(customers), strict=True):
+        first.write(create_order, one)
+        second.write(create_order, other)
+    schedule.commit([0, 1], pause_after=2)
+    second.resume()
+    first.resume()
+    for started in (first, second):
+        started.future.result(TIMEOUT_SECONDS)
+    schedule.mirror.receive()
+    assert (len(schedule.mirror.rows), schedule.mirror.wrong_numbers) == (5, [])
+
+
+@pytest.mark.parametrize("deleted", ["tag", "product"])
+def test_row_that_is_attached_during_a_deletion_is_not_detached_silently(schedule, deleted):
+    """One of the two transactions fails its key check, as it can without the app."""
+    schedule.connect(Configuration())
+    shop = create_shop()
+    row = (Tag if deleted == "tag" else Product).objects.create(name="doomed")
+    other_order = create_order(shop.customers[1])
+    other_order.tags.add(row) if deleted == "tag" else other_order.lines.create(product=row)
+    deleter, attacher = schedule.begin(2)
+    attacher.write(
+        lambda: load(shop.order).tags.add(row) if deleted == "tag" else change(shop.line, product=row)
+    )
+
+    def pause_before_the_first_write(execute, sql, *arguments):
+        if sql.startswith(("DELETE", "UPDATE")):
+            deleter.pause()
+        return execute(sql, *arguments)
+
+    def delete():
+        with connection.execute_wrapper(pause_before_the_first_write):
+            load(row).delete()
+
+    deleter.write(delete)
+    attacher.commit()
+    deleter.resume()
+    deleter.commit()
+    errors = [type(started.future.exception(TIMEOUT_SECONDS)) for started in (deleter, attacher)]
+    assert set(errors) == {IntegrityError, type(None)}
+    schedule.mirror.receive()
+    assert schedule.mirror.compare(schedule.read_database()) == {}
+
+
+def test_deletion_is_later_than_the_update_that_it_has_waited_for(schedule):
+    """A receiver compares the times, because the row has got another owner."""
+    schedule.connect(Configuration(owner="parent"))
+    shop = create_shop()
+    mover, deleter = schedule.begin(2)
+    mover.write(change, shop.order, customer=Customer.objects.create(organization=shop.organizations[0]))
+    deleter.write(load(shop.order).delete)
+    schedule.commit([0, 1], pause_after=0)
+    schedule.check()
+    assert OutboxEntry.objects.latest("occurred_at").type == "deleted"
+
+
+def test_lock_of_a_deleted_row_is_removed(tables):
+    Configuration().connect(related=["lines"], tenant="customer_id")
+    order = create_shop().order
+    assert RowLock.objects.count() == 1
+    order.delete()
+    assert RowLock.objects.count() == 0
+
+
+@pytest.mark.parametrize("chosen_in", ["settings", "transaction"])
+def test_stricter_isolation_locks_the_rows_of_the_project(schedule, thread_settings, chosen_in):
+    schedule.connect(Configuration(owner="none"))
+    shop = create_shop()
+    RowLock.objects.all().delete()
+    if chosen_in == "settings":
+        thread_settings["OPTIONS"]["isolation_level"] = IsolationLevel.REPEATABLE_READ
+    holder, writer = schedule.begin(2)
+    if chosen_in == "transaction":
+        writer.write(run_sql, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    holder.write(lambda: Order.objects.select_for_update(no_key=True).get())
+    writer.write(change, shop.line, name="new")
+    writer.commit()
+    assert not writer.future.done()
+    holder.commit()
+    schedule.check()
+    assert not RowLock.objects.exists()
+
+
+def move_a_customer_while_it_gains_an_order(schedule):
+    """Use plain threads, because the steps of a schedule need the process IDs of the server."""
+    schedule.connect(Configuration(owner="parent"))
+    shop = create_shop()
+
+    @transaction.atomic
+    def move():
+        change(shop.customers[0], organization=shop.organizations[1], email="100% 'new'")
+        creator.submit(create_order, shop.customers[0]).result(TIMEOUT_SECONDS)
+
+    with closing(Worker()) as mover, closing(Worker()) as creator:
+        mover.submit(move).result(TIMEOUT_SECONDS)
+    schedule.check()
+    assert len(schedule.mirror.rows) == 2
+
+
+def test_prepared_statements(schedule, thread_settings):
+    thread_settings["OPTIONS"] |= {"server_side_binding": True, "prepare_threshold": 0}
+    move_a_customer_while_it_gains_an_order(schedule)
+
+
+@requires("pgbouncer")
+def test_transaction_pooler(schedule, thread_settings, postgres_url):
+    with PgBouncer(f"{postgres_url.rpartition('/')[0]}/{thread_settings['NAME']}") as pooler:
+        thread_settings["PORT"] = urlsplit(pooler.url).port
+        move_a_customer_while_it_gains_an_order(schedule)
+
+
+# Each write with the number of its statements, if the serializer runs none.
+COSTS = {
+    "create": (lambda shop: create_order(shop.customers[0]), 4),
+    "save": (lambda shop: shop.order.save(), 4),
+    "save a line": (lambda shop: shop.line.save(), 5),
+    "change the email": (lambda shop: change(shop.customers[0], email="new"), 10),
+}
+
+
+@pytest.mark.parametrize("write", COSTS)
+def test_round_trips(tables, write):
+    related = ["lines", "customer__email"]
+    Configuration().connect(lambda order: order.pk, related=related, tenant="customer_id")
+    shop = create_shop()
+    function, count = COSTS[write]
+    assert count_queries(lambda: function(shop)) == count

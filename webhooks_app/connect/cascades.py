@@ -16,7 +16,7 @@ from django.db.models import Model, Q, QuerySet
 from django.db.models.signals import post_delete, pre_delete
 
 from ..db.late_begin import begin_with_next_query
-from . import hooks, locks
+from . import collectors, hooks, locks
 from .bindings import get_bindings, is_observed
 from .bulk_deletions import BulkDeletion
 from .bulk_updates import BulkUpdate
@@ -64,15 +64,16 @@ def _wrap_delete(delete: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(delete)
     def follow_and_delete(collector: Any, *args: Any, **kwargs: Any) -> Any:
         plan = _Plan(collector)
-        if not plan.is_needed():
-            return delete(collector, *args, **kwargs)
-        with transaction.atomic(using=collector.using, savepoint=False):
-            if any(hooks.has_other_receivers(pre_delete, model) for model in get_collected(collector)):
-                call_after_pre_delete(collector, plan.prepare)  # A receiver can move dependent rows.
-            else:
-                plan.prepare()
-            result = delete(collector, *args, **kwargs)
-            plan.finish()
+        with collectors.track(collector):
+            if not plan.is_needed():
+                return delete(collector, *args, **kwargs)
+            with transaction.atomic(using=collector.using, savepoint=False):
+                if any(hooks.has_other_receivers(pre_delete, model) for model in get_collected(collector)):
+                    call_after_pre_delete(collector, plan.prepare)  # A receiver can move dependent rows.
+                else:
+                    plan.prepare()
+                result = delete(collector, *args, **kwargs)
+                plan.finish()
         return result
 
     return follow_and_delete

@@ -1,16 +1,16 @@
 """Know all rows that a `delete()` call removes, although Django sends its signals for one row at a time."""
 
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import cache, wraps
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from django.db.models import Model
 
 from .bindings import Binding
-from .internals.models import Collector, get_collected
+from .internals.models import get_collected
 from .relations import get_concrete_model
 
 
@@ -27,24 +27,16 @@ _current: ContextVar[_Call | None] = ContextVar("webhooks_deletion", default=Non
 _deleted_pks: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 
 
-@cache
-def install() -> None:
-    """Wrap the method that performs a deletion, unless that has been done."""
-    Collector.delete = _wrap(Collector.delete)
-
-
-def _wrap(delete: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(delete)
-    def track_and_delete(collector: Any, *args: Any, **kwargs: Any) -> Any:
-        if isinstance(collector.origin, Model):
-            _deleted_pks[collector.origin._state] = collector.origin.pk
-        token = _current.set(_Call(collector))
-        try:
-            return delete(collector, *args, **kwargs)
-        finally:
-            _current.reset(token)
-
-    return track_and_delete
+@contextmanager
+def track(collector: Any) -> Iterator[None]:
+    """Mark a call of `Collector.delete()` as in progress."""
+    if isinstance(collector.origin, Model):
+        _deleted_pks[collector.origin._state] = collector.origin.pk
+    token = _current.set(_Call(collector))
+    try:
+        yield
+    finally:
+        _current.reset(token)
 
 
 def get_deleted_pk(instance: Model) -> Any:

@@ -234,6 +234,22 @@ def test_subquery_sees_no_row_that_its_own_statement_has_written(tables):
     assert len(events()) == 1_000
 
 
+@pytest.mark.pg
+def test_update_that_cannot_be_narrowed_raises_if_another_transaction_adds_a_row(tables):
+    Seat.objects.bulk_create(Seat(row=1, number=number) for number in range(500))
+    connect(lambda seat: seat.price, Seat)
+
+    def add_a_row_first(execute, sql, *arguments):
+        if sql.startswith("UPDATE"):
+            in_threads(lambda: Seat.objects.create(row=2, number=0, price=7))
+        return execute(sql, *arguments)
+
+    with connection.execute_wrapper(add_a_row_first), pytest.raises(OutboxError, match="Repeat it"):
+        Seat.objects.update(price=Subquery(Seat.objects.filter(row=1, number=1).values("number")))
+    assert set(Seat.objects.values_list("price", flat=True)) == {0, 7}
+    assert events() == [("created", 7)]
+
+
 @pytest.mark.parametrize("unique_field", ["domain", "login"])
 def test_upsert_finds_a_row_by_a_value_that_the_instance_lacks(tables, unique_field):
     Host.objects.create(name="old", domain="a.example", email="a@a.example")

@@ -63,9 +63,19 @@ _FIND_CONTENDED: Final = """
         AND transaction_id NOT IN (0, txid_current())
         AND NOT txid_visible_in_snapshot(transaction_id, %s::txid_snapshot)
 """
-_READ_STATUS: Final = f"""
-    VALUES (({_IS_READ_COMMITTED})::text), (txid_current_snapshot()::text), (current_setting('lock_timeout'))
+_READ_STATUS: Final = f"VALUES (({_IS_READ_COMMITTED})::text), (txid_current_snapshot()::text)"
+# `INSERT` has no `NOWAIT`.
+_LIMIT_WAITS: Final = """
+    SELECT set_config('webhooks_app.lock_timeout', current_setting('lock_timeout'), true);
+    SELECT set_config(
+        'lock_timeout',
+        ceil(extract(epoch FROM current_setting('deadlock_timeout')::interval) * 1000 * %s)::int::text,
+        true
+    )
 """
+_RESTORE_WAITS: Final = (
+    "SELECT set_config('lock_timeout', current_setting('webhooks_app.lock_timeout'), true)"
+)
 _SELECT_ROW: Final = """
     webhooks_app_row.*
     FROM (SELECT) AS one
@@ -160,13 +170,18 @@ def remove(keys: Collection[int]) -> Fragment:
     return Fragment(_REMOVE, [_format_keys(keys)])
 
 
+def limit_waits(statements: Sequence[Fragment], share: float) -> list[Fragment]:
+    """Make statements fail once they have waited for this share of PostgreSQL's `deadlock_timeout`."""
+    return [Fragment(_LIMIT_WAITS, [share]), *statements, Fragment(_RESTORE_WAITS)]
+
+
 def read(query: Fragment, using: str) -> Read:
     """Return a read for the active tenant."""
     return Read(query, get_active_tenant(using))
 
 
 def read_status(using: str) -> Read:
-    """Return a read of whether the level is READ COMMITTED, of the current moment, and of `lock_timeout`."""
+    """Return a read of whether the level is READ COMMITTED, and of the current moment."""
     return read(Fragment(_READ_STATUS), using)
 
 

@@ -12,15 +12,16 @@ If the last step shows that further locks are needed, the transaction takes them
 Otherwise it releases all of them, and starts again.
 
 An event that `emit()` forces out early takes only the first two kinds. Its row is serialized again before the
-commit if an anchor has changed since.
+commit if an anchor has changed since. Its transaction can go on to lock rows in any order, so one that is
+about to commit also starts again if it waits long for a row while it holds others.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from django.db import OperationalError, connections
+from django.db import DatabaseError, OperationalError, connections
 from django.db.models import Model
 
 from ..db.dialect import Fragment
@@ -46,6 +47,10 @@ from .suppression import has_suppressed
 MAX_STARTS: Final = 10
 _LOCK_NOT_AVAILABLE: Final = "55P03"
 _SAVEPOINT: Final = "SAVEPOINT webhooks_app_turn"
+_ROLL_BACK: Final = Fragment(f"ROLLBACK TO {_SAVEPOINT}")
+# The waits before a transaction starts again, as shares of `deadlock_timeout`.
+_WAIT_IN_ORDER: Final = 0.25
+_WAIT_OUT_OF_ORDER: Final = 0.002
 
 
 class _StricterIsolation(Exception):
@@ -57,6 +62,8 @@ class _Held:
     """The locks of one start, and what they have shown.
 
     Attributes:
+        is_in_order: Whether the missing locks all follow those that are held.
+        is_limited: Whether the last round trip had the app's limit on its waits.
         moment: When the anchors were last read.
         event_ids: The events that other transactions have written since the states of their rows were read.
         contended: The locks of rows and anchors that others have held since the judged rows were read.
@@ -65,9 +72,10 @@ class _Held:
     rows: set[ConnectedRow] = field(default_factory=set)
     counters: set[CounterKey] = field(default_factory=set)
     anchors: set[int] = field(default_factory=set)
-    can_wait: bool = True
+    can_restart: bool = False
+    is_in_order: bool = True
+    is_limited: bool = False
     moment: str = ""
-    lock_timeout: str = ""
     event_ids: set[int] = field(default_factory=set)
     contended: set[int] = field(default_factory=set)
 
@@ -144,20 +152,33 @@ class Turn:
         )
         is_committing = self._is_final and is_committed_on_exit(connections[using])
         opening = [locks.CHECK_KEYS] if is_committing and has_locks else []
-        if is_committing and has_anchors:
+        if is_committing and (has_anchors or (has_locks and len(self._changes) > 1)):
             opening.append(Fragment(_SAVEPOINT))
             for _ in range(MAX_STARTS - 1):
+                self._held = _Held(can_restart=True)
                 try:
-                    return self._start(opening, can_restart=True)
+                    return self._start(opening)
                 except OperationalError as error:
-                    if self._held.can_wait or sqlstate(error) != _LOCK_NOT_AVAILABLE:
+                    if not (self._held.is_limited and sqlstate(error) == _LOCK_NOT_AVAILABLE):
                         raise
-                execute_directly(connections[using], f"ROLLBACK TO {_SAVEPOINT}")
-                self._held = _Held()
+                    self._release(error)
                 opening = []
-        return self._start(opening, can_restart=False)
+        self._held = _Held()
+        return self._start(opening)
 
-    def _start(self, opening: list[Fragment], *, can_restart: bool) -> None:
+    def _release(self, error: OperationalError) -> None:
+        """Release all locks. If a row's was in use, wait for each row without holding another."""
+        try:
+            execute_directly(connections[self._using], _ROLL_BACK.sql)
+        except DatabaseError:  # The key checks have failed, and they precede the savepoint.
+            raise error from error.__cause__
+        if self._held.is_in_order:
+            keys, _ = self._list_row_locks(list(self._changes))
+            locks.run(
+                self._using, [part for key in keys.values() for part in (locks.lock_rows([key]), _ROLL_BACK)]
+            )
+
+    def _start(self, opening: list[Fragment]) -> None:
         held = self._held
         rows = list(self._changes)
         while True:
@@ -170,7 +191,7 @@ class Turn:
             if not rows:
                 return
             opening = []
-            held.can_wait = not can_restart
+            held.is_in_order = False
 
     def _lock_rows(self, opening: list[Fragment], rows: list[ConnectedRow]) -> dict[int, bool]:
         """Return the missing locks of the anchors, and whether each is exclusive."""
@@ -186,16 +207,18 @@ class Turn:
         row_keys = last_events.index_by_row_key(self._participants, doubtful)
         events = [locks.read(last_events.find_last_events(row_keys, since), using)] if doubtful else []
         contended = [locks.read_contended(keys.values(), since, using)] if since and self._judgments else []
-        statements = [*opening, locks.lock_rows(list(dict.fromkeys(keys.values())))] if keys else opening
+        statements = [locks.lock_rows(list(dict.fromkeys(keys.values())))] if keys else []
+        if removed_keys:
+            statements.append(locks.remove(removed_keys))
         only_row = self._get_only_row()
         values = locks.run(
             using,
-            self._limit_waits([*statements, locks.remove(removed_keys)] if removed_keys else statements),
+            [*opening, *self._limit_waits(statements, may_block_others=len(keys) > 1)],
             [status, *events, *contended, *(read for read, _, _, _ in anchor_reads)],
             claimed=keys.values(),
             row_query=only_row and build_row_query(only_row.binding.model, only_row.pk, using),
         )
-        is_read_committed, held.moment, held.lock_timeout = status.values
+        is_read_committed, held.moment = status.values
         if is_read_committed != "true":
             raise _StricterIsolation
         if only_row and values:
@@ -238,12 +261,13 @@ class Turn:
         ]
         return list(self._changes) if changed.values else late_rows
 
-    def _limit_waits(self, statements: list[Fragment]) -> Sequence[Fragment]:
-        """Make statements fail instead of waiting if their locks are out of order. INSERT has no NOWAIT."""
-        if self._held.can_wait:
+    def _limit_waits(self, statements: list[Fragment], *, may_block_others: bool = False) -> list[Fragment]:
+        """Limit the waits of the next round trip, if they could be part of a deadlock."""
+        held = self._held
+        held.is_limited = held.can_restart and (may_block_others or not held.is_in_order)
+        if not held.is_limited:
             return statements
-        restore = Fragment("SELECT set_config('lock_timeout', %s, true)", [self._held.lock_timeout])
-        return [Fragment("SET LOCAL lock_timeout = '2ms'"), *statements, restore]
+        return locks.limit_waits(statements, _WAIT_IN_ORDER if held.is_in_order else _WAIT_OUT_OF_ORDER)
 
     def _list_row_locks(self, rows: list[ConnectedRow]) -> tuple[dict[ConnectedRow, int], list[int]]:
         """Return the lock of each row that needs one, in order, and those of the rows that are gone."""

@@ -87,6 +87,40 @@ def test_late_row_whose_lock_is_held_by_a_transaction_that_waits_for_the_anchor(
     schedule.check()
 
 
+@pytest.mark.parametrize("owner", ["none", "row"])
+def test_rows_that_the_project_has_locked_can_emit_in_any_order(schedule, owner):
+    schedule.connect(Configuration(owner=owner))
+    shop = create_shop()
+    later_order = create_order(shop.customers[0])
+    emitter, other = schedule.begin(2)
+    emitter.write(lambda: list(Order.objects.select_for_update().order_by("pk")))
+    emitter.write(change, later_order, name="new")
+    emitter.write(emit, "explicit", {})
+    other.write(change, shop.customers[0], email="new")
+    other.commit()
+    emitter.write(change, shop.order, name="new")
+    emitter.write(emit, "explicit", {})
+    emitter.commit()
+    schedule.check()
+
+
+@pytest.mark.parametrize("awaited", ["key check", "lock of the app"])
+def test_lock_timeout_of_the_project_ends_a_commit(schedule, awaited):
+    schedule.connect(Configuration())
+    shop = create_shop()
+    holder, waiter = schedule.begin(2)
+    if awaited == "key check":
+        holder.write(lambda: list(Customer.objects.select_for_update()))
+    else:
+        holder.write(change, shop.line, name="new")
+        holder.write(emit, "explicit", {})
+    waiter.write(run_sql, "SET LOCAL lock_timeout = '50ms'")
+    waiter.write(create_order, shop.customers[0])
+    waiter.write(change, shop.order, name="new")
+    waiter.commit()
+    assert "lock timeout" in str(waiter.future.exception(TIMEOUT_SECONDS))
+
+
 def test_lock_timeout_of_the_project_survives_a_late_row(schedule):
     timeouts = set()
 

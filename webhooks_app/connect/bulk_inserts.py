@@ -86,14 +86,14 @@ class BulkInsert:
                     capture_instance(change, instance, self._using)
                 changes.enqueue(change, self._using)
         for binding, watch in self._watches if has_relatives or self._has_relatives else ():
+            if shared_rows.locks_parents(binding, watch, self._using):
+                anchors = shared_rows.list_parent_keys(watch, self._instances, self._using)
+                shared_rows.note_parents(binding, watch, anchors, self._using)
             if watch.foreign_key is not None or not watch.is_for_tenant:
                 parents = find_parents(binding, watch, self._instances, self._using).values()
                 record_changes(
                     [build_change(binding, watch, pk) for pk in set().union(*parents)], self._using
                 )
-            if shared_rows.locks_parents(binding, watch, self._using):
-                anchors = shared_rows.list_parent_keys(watch, self._instances, self._using)
-                shared_rows.note_parents(binding, watch, anchors, self._using)
 
     def _prepare_destinations(self, instances: Sequence[Model]) -> bool:
         """Prepare the connected rows that the instances join, and return whether there can be any."""

@@ -201,8 +201,8 @@ class BulkUpdate:
             pks = [pk for pk in changing if changing[pk] & columns]
             if any(_reads_state(target, changing[pk]) for pk in pks):
                 locks.prepare_read(target.binding, self._using)
-            target.parents = self._find_parents(target, pks)
             target.anchors = self._find_anchors(target, pks)
+            target.parents = self._find_parents(target, pks)
             if len(self._rows) > 1:  # A single row can be saved without a limit too.
                 self._require_limit(len(set().union(*target.parents.values())), target.binding.model)
         for target in self._targets:
@@ -255,6 +255,7 @@ class BulkUpdate:
     def _find_anchors(self, target: _Target, pks: Collection[Any]) -> dict[Any, set[Any]]:
         if target.watch is None or not shared_rows.locks_parents(target.binding, target.watch, self._using):
             return {}
+        locks.note_moment(self._using)
         return shared_rows.find_parent_keys(
             target.watch, [self._rows[pk][target.key] for pk in pks], self._using
         )
@@ -285,9 +286,9 @@ class BulkUpdate:
     def _find_changes(self, target: _Target, changed: Mapping[Any, set[Any]]) -> list[Change]:
         columns = target.columns
         written = [pk for pk in target.parents if changed.get(pk, set()) & columns]
-        parents = self._find_parents(target, written) if target.watch else {}
         if target.watch:
             self._note_anchors(target, target.watch, written)
+        parents = self._find_parents(target, written) if target.watch else {}
         certain: set[Any] = set()
         uncertain: set[Any] = set()
         for pk in written:

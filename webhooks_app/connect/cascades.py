@@ -17,7 +17,7 @@ from django.db.models.signals import post_delete, pre_delete
 
 from ..db.late_begin import begin_with_next_query
 from . import collectors, hooks, locks
-from .bindings import get_bindings, is_observed
+from .bindings import get_bindings, get_watches, is_observed
 from .bulk_deletions import BulkDeletion
 from .bulk_updates import BulkUpdate
 from .instances import ROWS_PER_QUERY, build_key_filters, select_by_keys
@@ -33,7 +33,7 @@ from .internals.models import (
     mark_queryset,
     select_written_rows,
 )
-from .relations import get_concrete_model
+from .relations import LinkWatch, get_concrete_model
 
 _DATABASE_ACTIONS: Final = (models.DB_CASCADE, models.DB_SET_NULL, models.DB_SET_DEFAULT)
 
@@ -97,18 +97,18 @@ class _Plan:
         return (
             any(self._build_update(key, value) for key, value, _ in list_field_updates(collector))
             or any(self._has_dependents(model, set()) for model in deleted)
-            or self._find_silent_model() is not None
+            or bool(self._list_silent_models())
         )
 
     def prepare(self) -> None:
         """Lock the rows that are about to be written, and remember what their events need."""
         begin_with_next_query(self._using)
-        silent_model = self._find_silent_model()
+        silent_models = self._list_silent_models()
         pending = []
-        for model, pks in self._lock_deleted_rows(silent_model):
+        for model, pks in self._lock_deleted_rows(silent_models):
             self._deleted[get_concrete_model(model)].update(pks)
             pending.append((model, pks))
-            if model is silent_model:
+            if model in silent_models:
                 self._deletions.append((BulkDeletion(model, self._using), pks))
         while pending:
             pending += self._follow_keys(*pending.pop())
@@ -138,7 +138,23 @@ class _Plan:
             key, None if key.remote_field.on_delete is models.DB_SET_NULL else key.db_default
         )
 
-    def _find_silent_model(self) -> type[Model] | None:
+    def _list_silent_models(self) -> set[type[Model]]:
+        """Return the models whose rows are deleted without signals, and must be followed."""
+        origin = self._find_silent_origin()
+        links = {rows.model for rows in get_fast_deletes(self._collector) if self._loses_targets(rows.model)}
+        return links | {origin} if origin else links
+
+    def _loses_targets(self, through: type[Model]) -> bool:
+        """Return whether another transaction can add a link to a deleted row after its signal has arrived."""
+        targets = {
+            get_concrete_model(watch.field.model if watch.reverse else watch.field.related_model)
+            for _, watch in (get_watches(through) if through._meta.auto_created else ())
+            if isinstance(watch, LinkWatch)
+        }
+        deleted = map(get_concrete_model, get_collected(self._collector))
+        return not targets.isdisjoint(deleted) and locks.takes_turns(self._using)
+
+    def _find_silent_origin(self) -> type[Model] | None:
         """Return the model whose `delete()` was called, if its rows can emit events but get no signals."""
         origin = self._collector.origin
         model = origin.model if isinstance(origin, QuerySet) else type(origin)
@@ -159,18 +175,18 @@ class _Plan:
             return True
         return key.model not in seen and self._has_dependents(key.model, seen)
 
-    def _lock_deleted_rows(self, silent_model: type[Model] | None) -> Iterator[tuple[type[Model], list[Any]]]:
+    def _lock_deleted_rows(self, silent_models: set[type[Model]]) -> Iterator[tuple[type[Model], list[Any]]]:
         """Yield the keys of the rows that Django deletes, if the plan needs them.
 
         The lock keeps other transactions from adding dependent rows.
         """
         for model, instances in get_collected(self._collector).items():
-            if model is silent_model or self._has_dependents(model, set()):
+            if model in silent_models or self._has_dependents(model, set()):
                 parts = select_by_keys(model, [instance.pk for instance in instances], self._using)
                 yield model, [pk for rows in parts for pk in _lock_for_deletion(rows)]
         fast_deletes = get_fast_deletes(self._collector)
         for rows in fast_deletes.copy():
-            if rows.model is silent_model or self._has_dependents(rows.model, set()):
+            if rows.model in silent_models or self._has_dependents(rows.model, set()):
                 pks = _lock_for_deletion(select_written_rows(rows, self._using))
                 # A row that another transaction adds meanwhile must not be deleted without its events.
                 index = next(index for index, other in enumerate(fast_deletes) if other is rows)

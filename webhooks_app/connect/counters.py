@@ -50,7 +50,8 @@ def predict_counters(
 
     def add(binding: Binding, pk: Any) -> None:
         changes = participants.changes[binding.identify_row(pk, using)]
-        counters.update(list_draft_counters(_list_drafts(changes, using, keeps_row=keeps_row)))
+        list_drafts = partial(_list_drafts, changes, using, keeps_row=keeps_row)
+        counters.update(list_draft_counters(run_with_variables(changes[-1].variables, list_drafts)))
 
     for binding, group in participants.group([row for row in rows if "owner" in row.binding.getters]):
         with participants.activate(group[0]):
@@ -63,11 +64,12 @@ def _list_drafts(changes: list[Change], using: str, *, keeps_row: bool) -> list[
     binding = last.binding
     known = get_known_state(binding, last.pk, using, find_last_entry(binding, last.pk, using))
     drafts = [known.draft if known else None, *(change.draft for change in changes)]
-    if last.action != DELETED and (row := load_row(binding.model, last.pk, using)):
-        with suppress_serializer_errors(), read_stored_rows(using):  # The error is raised for the event.
-            drafts.append(run_with_variables(last.variables, partial(_build_draft, last, row, using)))
-        if keeps_row:
-            keep_row(row, using)
+    with suppress_serializer_errors():  # The error is raised for the event.
+        if last.action != DELETED and (row := load_row(binding.model, last.pk, using)):
+            if keeps_row:
+                keep_row(row, using)
+            with read_stored_rows(using):
+                drafts.append(_build_draft(last, row, using))
     return drafts
 
 

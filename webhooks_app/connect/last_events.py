@@ -2,7 +2,8 @@
 
 from collections.abc import Collection
 from dataclasses import replace
-from typing import Any, Final
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 from django.utils import timezone
 
@@ -12,14 +13,14 @@ from ..db.dialect import Fragment
 from ..db.dialect.postgresql import format_array_literal
 from ..models import OutboxEntry
 from ..pipeline.emitting.emit import Draft
-from . import moves
+from . import locks, moves
 from .attributes import NO_ATTRIBUTES
-from .bindings import DELETED, Binding, ConnectedRow, registry
+from .bindings import DELETED, Binding, ConnectedRow
 from .entries import Entry, find_last_entry, remember
 from .instances import load_row, select_by_keys
+from .locks import Read
 from .participants import Participants
 from .recording import Change, get_known_state
-from .relations import get_concrete_model
 from .shared_rows import SharedWrite, restore_related_rows
 from .snapshots import (
     EXCLUDED,
@@ -36,42 +37,48 @@ _FIND_LAST_EVENTS: Final = """
     SELECT event.id
     FROM unnest(%s::text[]) AS wanted (row_key),
     LATERAL (
-        SELECT id, row_key, transaction_id
+        SELECT id, transaction_id
         FROM webhooks_app_outboxentry
-        WHERE row_key <= wanted.row_key AND row_key > ''
+        WHERE row_key BETWEEN wanted.row_key AND wanted.row_key AND row_key > '' AND type = ANY(%s::text[])
         ORDER BY row_key DESC, id DESC
         LIMIT 1
     ) AS event
-    WHERE event.row_key = wanted.row_key
-"""
-_IS_CONCURRENT: Final = """
-    AND event.transaction_id <> txid_current()
-    AND NOT txid_visible_in_snapshot(event.transaction_id, %s::txid_snapshot)
 """
 
 
-def find_last_events(row_keys: Collection[str], since: str | None = None) -> Fragment:
-    """Return a query for the ID of each row's last event.
+class Lookup(NamedTuple):
+    """A read of the IDs of the last events of one binding's rows, with those rows by their `row_key`."""
+
+    read: Read
+    rows: dict[str, ConnectedRow]
+
+
+def build_lookups(
+    participants: Participants, rows: Collection[ConnectedRow], since: str | None = None
+) -> list[Lookup]:
+    """Return the reads for these rows. A model and its proxy have the same `row_key`, but their own types.
 
     Args:
         since: A moment after which another transaction must have committed the event. An earlier one is less
             certain than the row itself, because writes can be suppressed, and events skipped or erased.
     """
-    keys = format_array_literal("text", row_keys)
-    if since is None:
-        return Fragment(_FIND_LAST_EVENTS, [keys])
-    return Fragment(_FIND_LAST_EVENTS + _IS_CONCURRENT, [keys, since])
+    using = participants.using
+    lookups = []
+    for binding, group in participants.group(rows):
+        with participants.activate(group[0]):
+            by_key = {binding.get_row_key(row.pk, using): row for row in group}
+        arrays = [format_array_literal("text", values) for values in (by_key, binding.events.values())]
+        if since is None:
+            query = Fragment(_FIND_LAST_EVENTS, arrays)
+        else:
+            query = Fragment(f"{_FIND_LAST_EVENTS} WHERE {locks.IS_CONCURRENT}", [*arrays, since])
+        lookups.append(Lookup(locks.read(query, using), by_key))
+    return lookups
 
 
 def read_event(binding: Binding, event: OutboxEntry, template: Draft | None = None) -> Snapshot:
     """Return the state that an event has reported. `template` has the values that the outbox lacks."""
-    actions = {
-        action
-        for other in registry.values()
-        if get_concrete_model(other.model) is get_concrete_model(binding.model)
-        for action, name in other.events.items()
-        if name == event.type
-    }
+    actions = {action for action, name in binding.events.items() if name == event.type}
     if actions == {DELETED}:
         return EXCLUDED
     data = loads_exact(bytes(event.body))["data"]
@@ -100,30 +107,16 @@ def read_event(binding: Binding, event: OutboxEntry, template: Draft | None = No
     return Snapshot(True, draft, event.tenant_id or "", data, has_waiting_change=DELETED in actions)
 
 
-def apply_events(
-    participants: Participants, rows: Collection[ConnectedRow], ids: Collection[int]
-) -> set[ConnectedRow]:
-    """Let the rows' changes start from these events, and return the rows that have one."""
-    by_key = index_by_row_key(participants, rows) if ids else {}
+def apply_events(participants: Participants, lookups: Collection[Lookup]) -> set[ConnectedRow]:
+    """Let the rows' changes start from the events that have been found, and return the rows that have one."""
     reported = set()
-    for events in select_by_keys(OutboxEntry, ids, participants.using):
-        for event in events:
-            for row in by_key[event.row_key]:
-                with participants.activate(row):
-                    _apply_event(row, participants.changes[row], event, participants.using)
-                reported.add(row)
+    for read, rows in lookups:
+        for event in chain.from_iterable(select_by_keys(OutboxEntry, read.values, participants.using)):
+            row = rows[event.row_key]
+            with participants.activate(row):
+                _apply_event(row, participants.changes[row], event, participants.using)
+            reported.add(row)
     return reported
-
-
-def index_by_row_key(
-    participants: Participants, rows: Collection[ConnectedRow]
-) -> dict[str, list[ConnectedRow]]:
-    """Return the rows by the `row_key` of their events. A model and its proxy have the same one."""
-    by_key: dict[str, list[ConnectedRow]] = {}
-    for row in rows:
-        with participants.activate(row):
-            by_key.setdefault(row.binding.get_row_key(row.pk, participants.using), []).append(row)
-    return by_key
 
 
 def _apply_event(row: ConnectedRow, changes: list[Change], event: OutboxEntry, using: str) -> None:

@@ -20,8 +20,8 @@ from ..db.dialect.postgresql import format_array_literal
 from ..db.drivers import fetch_last_row
 from ..db.schemas import activate_tenant, get_active_tenant
 from ..pipeline.emitting.sequences import base_model
-from .bindings import UPDATED, Binding, ConnectedRow, registry
-from .history import TransactionHistory
+from .bindings import UPDATED, Binding, ConnectedRow, rank_bindings, registry
+from .history import TransactionHistory, is_in_transaction
 from .internals.models import compile_queryset
 
 # A deferred check can wait for the project's locks, so it must not be left for the commit.
@@ -56,13 +56,15 @@ _CLAIM: Final = f"""
         WHERE key = ANY(%s::bigint[]) AND transaction_id <> txid_current() AND {_IS_READ_COMMITTED}
     )
 """
-_FIND_CONTENDED: Final = """
-    SELECT key
-    FROM webhooks_app_rowlock
-    WHERE key = ANY(%s::bigint[])
-        AND transaction_id NOT IN (0, txid_current())
-        AND NOT txid_visible_in_snapshot(transaction_id, %s::txid_snapshot)
+# Whether another transaction has written a row since a moment. A restored row can have a future ID.
+IS_CONCURRENT: Final = """
+    transaction_id NOT IN (0, txid_current())
+    AND transaction_id < txid_snapshot_xmax(txid_current_snapshot())
+    AND NOT txid_visible_in_snapshot(transaction_id, %s::txid_snapshot)
 """
+_FIND_CONTENDED: Final = (
+    f"SELECT key FROM webhooks_app_rowlock WHERE key = ANY(%s::bigint[]) AND {IS_CONCURRENT}"
+)
 _READ_STATUS: Final = f"VALUES (({_IS_READ_COMMITTED})::text), (txid_current_snapshot()::text)"
 # `INSERT` has no `NOWAIT`.
 _LIMIT_WAITS: Final = """
@@ -127,7 +129,7 @@ def prepare_read(binding: Binding, using: str) -> bool:
 
 def note_moment(using: str, moment: str | None = None) -> None:
     """Remember which transactions have committed, before the first read that takes no lock."""
-    if get_moment(using) is None:
+    if is_in_transaction(using) and get_moment(using) is None:
         query = "SELECT txid_current_snapshot()::text AS webhooks_app_moment"
         _moments.add(using, None, moment or fetch_last_row(connections[using], query)[0])
 
@@ -135,6 +137,23 @@ def note_moment(using: str, moment: str | None = None) -> None:
 def get_moment(using: str) -> str | None:
     """Return the PostgreSQL snapshot that `note_moment()` has kept, if it has been called."""
     return next(_moments.newest_first(using, None), None)
+
+
+def sort_rows(rows: Collection[ConnectedRow]) -> list[ConnectedRow]:
+    """Return rows in the order of their locks, which all the classes of an inherited model share."""
+    if len(rows) < 2:
+        return list(rows)
+    tables = list(dict.fromkeys(base_model(binding.model) for binding in rank_bindings()))
+    ranks = {binding: tables.index(base_model(binding.model)) for binding in registry.values()}
+    return sorted(
+        rows,
+        key=lambda row: (
+            ranks[row.binding],
+            row.schema or "",
+            row.pk if isinstance(row.pk, int) else 0,
+            str(row.pk),
+        ),
+    )
 
 
 def build_row_key(row: ConnectedRow) -> int:

@@ -1,12 +1,12 @@
 """The connected rows that take part in a turn."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
 
 from ..db.schemas import activate_tenant
-from .bindings import Binding, ConnectedRow, rank_bindings
+from .bindings import Binding, ConnectedRow
 from .recording import Change
 
 
@@ -27,11 +27,9 @@ class Participants:
         """Return a context manager that activates the row's tenant."""
         return activate_tenant(self.tenants[row], self.using)
 
-    def group(self, rows: Collection[ConnectedRow]) -> Iterator[tuple[Binding, list[ConnectedRow]]]:
-        """Yield the rows of each binding and schema, in the order of their locks."""
-        groups: dict[tuple[Binding, str], list[ConnectedRow]] = {}
+    def group(self, rows: Iterable[ConnectedRow]) -> list[tuple[Binding, list[ConnectedRow]]]:
+        """Return the rows of each binding and schema."""
+        groups: dict[tuple[Binding, str | None], list[ConnectedRow]] = {}
         for row in rows:
-            groups.setdefault((row.binding, row.schema or ""), []).append(row)
-        ranks = rank_bindings() if len(groups) > 1 else {}
-        for binding, schema in sorted(groups, key=lambda key: (ranks.get(key[0], 0), key[1])):
-            yield binding, sorted(groups[binding, schema], key=lambda row: row.pk)
+            groups.setdefault((row.binding, row.schema), []).append(row)
+        return [(binding, group) for (binding, _), group in groups.items()]

@@ -182,7 +182,7 @@ def _build_row_watch(route: list[Any], prefix: str, paths: list[_Path]) -> RowWa
 
 
 def _get_parent(route: list[Any]) -> type[Model] | None:
-    return get_concrete_model(route[-2].related_model) if len(route) > 1 else None
+    return route[-2].related_model if len(route) > 1 else None
 
 
 def _leads_to_children(relation: Any) -> bool:

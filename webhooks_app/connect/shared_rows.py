@@ -16,7 +16,7 @@ from ..db.schemas import get_active_tenant
 from . import locks
 from .bindings import UPDATED, Binding
 from .history import TransactionHistory
-from .instances import build_key_filters, group_keys, select_by_keys
+from .instances import build_key_filters, group_keys
 from .recording import Change, build_change
 from .relations import LinkWatch, RowWatch, Watch
 
@@ -49,10 +49,18 @@ class SharedWrite:
     old_rows: OldRows = field(default_factory=dict)
 
     def select_attached(self, using: str) -> list[QuerySet[Any]]:
-        """Return the connected rows that are attached to the anchors."""
+        """Return the rows that are attached to the anchors, including those that a manager hides."""
         model, prefix = self.anchor
-        rows = self.change.binding.select_rows(using)
+        rows: QuerySet[Any] = QuerySet(self.change.binding.model, using=using)
         return [rows.filter(keys) for keys in build_key_filters(model, self.pks, using, prefix=prefix)]
+
+    def list_connected(self, pks: Collection[Any], using: str) -> list[Any]:
+        """Return those of the primary keys that the connected model's manager does not hide."""
+        binding = self.change.binding
+        parts = [
+            binding.select_rows(using).filter(keys) for keys in build_key_filters(binding.model, pks, using)
+        ]
+        return [pk for rows in parts for pk in rows.order_by("pk").values_list("pk", flat=True)]
 
 
 # None marks the point up to which the writes have had their turn.
@@ -93,7 +101,7 @@ def list_parent_keys(watch: Watch, pks: Collection[Any], using: str) -> set[Any]
 
 
 def note_updates(binding: Binding, watch: Watch, old_rows: OldRows, using: str) -> None:
-    """Note that rows have changed. This has no effect unless they are shared."""
+    """Note that shared rows have changed, before their connected rows are looked up. Others are ignored."""
     if watch.is_shared:
         _note(
             binding, watch, Anchor(watch.model, watch.prefix), old_rows.keys(), old_rows=old_rows, using=using
@@ -103,7 +111,7 @@ def note_updates(binding: Binding, watch: Watch, old_rows: OldRows, using: str) 
 def note_parents(
     binding: Binding, watch: Watch, pks: Collection[Any], using: str, *, old_rows: OldRows = frozendict()
 ) -> None:
-    """Note that rows or links below these parents have changed."""
+    """Note that rows or links below these parents change, before their connected rows are looked up."""
     if watch.parent is not None:
         _note(binding, watch, Anchor(watch.parent, watch.parent_prefix), pks, old_rows=old_rows, using=using)
 
@@ -113,6 +121,7 @@ def _note(
 ) -> None:
     keys = set(pks) - {None}
     if keys and locks_anchors(binding, using):
+        locks.note_moment(using)
         kept = old_rows if binding.needs_state(watch) else {}
         change = build_change(binding, watch, None)
         _writes.add(using, None, SharedWrite(watch, anchor, change, get_active_tenant(using), keys, kept))
@@ -120,21 +129,9 @@ def _note(
 
 def prepare_deletion(watches: list[tuple[Binding, Watch]], pks: Collection[Any], using: str) -> None:
     """Note the anchors of related rows that are about to be deleted. Afterwards, they cannot be found."""
-    watches = [(binding, watch) for binding, watch in watches if locks_anchors(binding, using)]
-    if any(_is_link_target(binding, watch) for binding, watch in watches):
-        # The deletion would also remove a link that another transaction commits after the rows are found.
-        model = watches[0][1].model
-        for rows in select_by_keys(model, pks, using):
-            list(rows.order_by(model._meta.pk.attname).select_for_update().values_list("pk"))
     for binding, watch in watches:
-        if watch.parent is not None:
+        if watch.parent is not None and locks_anchors(binding, using):
             note_parents(binding, watch, list_parent_keys(watch, pks, using), using)
-
-
-def _is_link_target(binding: Binding, watch: Watch) -> bool:
-    return watch.is_shared and any(
-        isinstance(link, LinkWatch) and link.prefix == watch.parent_prefix for link in binding.watches
-    )
 
 
 def has_writes(using: str) -> bool:

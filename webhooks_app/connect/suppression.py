@@ -11,12 +11,10 @@ from dataclasses import dataclass
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import Self
 
-from django.db import connections as databases
 from django.db.models import Model
 
 from ..event_types.connections import connections
 from ..exceptions import ConfigurationError
-from .history import TransactionHistory
 
 
 @dataclass(slots=True)
@@ -27,7 +25,6 @@ class _Block:
 
 
 _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("webhooks_suppressing_blocks", default=())
-_ended_blocks: TransactionHistory[bool] = TransactionHistory()
 
 
 def suppress_model_events(*models: type[Model]) -> _Suppression:
@@ -80,13 +77,6 @@ def _suppress(models: tuple[type[Model], ...]) -> Iterator[None]:
     finally:
         block.is_open = False
         _blocks.reset(token)
-        for database in databases.all(initialized_only=True):
-            _ended_blocks.add(database.alias, None, True)
-
-
-def has_suppressed(using: str) -> bool:
-    """Return whether the current transaction can have suppressed writes."""
-    return any(block.is_open for block in _blocks.get()) or any(_ended_blocks.newest_first(using, None))
 
 
 def is_suppressed(model: type[Model]) -> bool:

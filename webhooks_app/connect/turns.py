@@ -24,11 +24,11 @@ from typing import Final
 from django.db import DatabaseError, OperationalError, connections
 from django.db.models import Model
 
+from ..db.broken_transactions import is_broken
 from ..db.dialect import Fragment
 from ..db.drivers import execute_directly, sqlstate
 from ..db.schemas import activate_tenant, get_active_tenant, get_schema
 from ..events import join_transaction
-from ..models import RowLock
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.sequences import CounterKey, build_counter_lock
 from . import judged_rows, last_events, locks, shared_rows
@@ -37,17 +37,14 @@ from .contexts import run_with_variables
 from .counters import has_shared_owner, list_draft_counters, predict_counters
 from .entries import find_last_entry, has_open_event
 from .instances import build_row_query, keep_values, lock_row, select_by_keys, set_loaded_rows_aside
-from .internals.transactions import is_committed_on_exit
+from .internals.transactions import is_committed_on_exit, reserve_savepoint
 from .locks import Read
 from .participants import Participants
 from .shared_rows import SharedWrite
-from .suppression import has_suppressed
 
 # After this many starts, a transaction waits for a further lock, at the risk of a deadlock.
 MAX_STARTS: Final = 10
 _LOCK_NOT_AVAILABLE: Final = "55P03"
-_SAVEPOINT: Final = "SAVEPOINT webhooks_app_turn"
-_ROLL_BACK: Final = Fragment(f"ROLLBACK TO {_SAVEPOINT}")
 # The waits before a transaction starts again, as shares of `deadlock_timeout`.
 _WAIT_IN_ORDER: Final = 0.25
 _WAIT_OUT_OF_ORDER: Final = 0.002
@@ -65,7 +62,7 @@ class _Held:
         is_in_order: Whether the missing locks all follow those that are held.
         is_limited: Whether the last round trip had the app's limit on its waits.
         moment: When the anchors were last read.
-        event_ids: The events that other transactions have written since the states of their rows were read.
+        lookups: The events that other transactions have written since the states of their rows were read.
         contended: The locks of rows and anchors that others have held since the judged rows were read.
     """
 
@@ -76,7 +73,7 @@ class _Held:
     is_in_order: bool = True
     is_limited: bool = False
     moment: str = ""
-    event_ids: set[int] = field(default_factory=set)
+    lookups: list[last_events.Lookup] = field(default_factory=list)
     contended: set[int] = field(default_factory=set)
 
 
@@ -114,6 +111,7 @@ class Turn:
         for row in self._unchanged_rows:
             participants.add(row, self._judgments[row].build_recheck(), self._judgments[row].active_tenant)
         self._late_rows: list[ConnectedRow] = []
+        self._savepoint: str | None = None
         self._held = _Held()
 
     def take(self) -> list[ConnectedRow] | None:
@@ -123,7 +121,7 @@ class Turn:
                 self._lock()
         except _StricterIsolation:
             return None
-        last_events.apply_events(self._participants, self._changes, self._held.event_ids)
+        last_events.apply_events(self._participants, self._held.lookups)
         if self._is_final:
             return self._finish()
         for binding, rows in self._participants.group(self._held.rows):
@@ -133,6 +131,11 @@ class Turn:
                     row, self._changes[row][-1], self._participants.tenants[row], self._using
                 )
         return []
+
+    def undo(self) -> None:
+        """Release the locks, and undo what has been recorded, because the project is going to write more."""
+        if self._savepoint and not is_broken(connections[self._using]):
+            connections[self._using].savepoint_rollback(self._savepoint)
 
     def lock_counters(self, drafts: Collection[Draft]) -> None:
         """Lock all counters in order, before the first of several statements that write the events."""
@@ -153,7 +156,8 @@ class Turn:
         is_committing = self._is_final and is_committed_on_exit(connections[using])
         opening = [locks.CHECK_KEYS] if is_committing and has_locks else []
         if is_committing and (has_anchors or (has_locks and len(self._changes) > 1)):
-            opening.append(Fragment(_SAVEPOINT))
+            self._savepoint = reserve_savepoint(connections[using], "webhooks_app_turn")
+            opening.append(Fragment(f"SAVEPOINT {self._savepoint}"))
             for _ in range(MAX_STARTS - 1):
                 self._held = _Held(can_restart=True)
                 try:
@@ -168,14 +172,15 @@ class Turn:
 
     def _release(self, error: OperationalError) -> None:
         """Release all locks. If a row's was in use, wait for each row without holding another."""
+        roll_back = Fragment(f"ROLLBACK TO {self._savepoint}")
         try:
-            execute_directly(connections[self._using], _ROLL_BACK.sql)
+            execute_directly(connections[self._using], roll_back.sql)
         except DatabaseError:  # The key checks have failed, and they precede the savepoint.
             raise error from error.__cause__
         if self._held.is_in_order:
             keys, _ = self._list_row_locks(list(self._changes))
             locks.run(
-                self._using, [part for key in keys.values() for part in (locks.lock_rows([key]), _ROLL_BACK)]
+                self._using, [part for key in keys.values() for part in (locks.lock_rows([key]), roll_back)]
             )
 
     def _start(self, opening: list[Fragment]) -> None:
@@ -204,8 +209,7 @@ class Turn:
         if not (opening or keys or doubtful or anchor_reads):
             return {}
         status = locks.read_status(using)
-        row_keys = last_events.index_by_row_key(self._participants, doubtful)
-        events = [locks.read(last_events.find_last_events(row_keys, since), using)] if doubtful else []
+        lookups = last_events.build_lookups(self._participants, doubtful, since)
         contended = [locks.read_contended(keys.values(), since, using)] if since and self._judgments else []
         statements = [locks.lock_rows(list(dict.fromkeys(keys.values())))] if keys else []
         if removed_keys:
@@ -214,7 +218,12 @@ class Turn:
         values = locks.run(
             using,
             [*opening, *self._limit_waits(statements, may_block_others=len(keys) > 1)],
-            [status, *events, *contended, *(read for read, _, _, _ in anchor_reads)],
+            [
+                status,
+                *(lookup.read for lookup in lookups),
+                *contended,
+                *(read for read, _, _, _ in anchor_reads),
+            ],
             claimed=keys.values(),
             row_query=only_row and build_row_query(only_row.binding.model, only_row.pk, using),
         )
@@ -224,7 +233,7 @@ class Turn:
         if only_row and values:
             keep_values(only_row.binding.model, values, using)
         held.rows.update(keys)
-        held.event_ids.update(*(read.values for read in events))
+        held.lookups += lookups
         held.contended.update(*(read.values for read in contended))
         anchors = {
             locks.build_shared_key(model, schema, text): is_exclusive
@@ -284,7 +293,7 @@ class Turn:
                     last = find_last_entry(binding, row.pk, using) if self._is_deleted(row) else None
                     if last and last.is_removed:
                         removed_keys.append(locks.build_row_key(row))
-        return keys, removed_keys
+        return {row: keys[row] for row in locks.sort_rows(keys)}, removed_keys
 
     def _is_deleted(self, row: ConnectedRow) -> bool:
         return self._changes[row][-1].action == DELETED
@@ -340,15 +349,21 @@ class Turn:
         return reads
 
     def _add_late_rows(self, write: SharedWrite) -> list[ConnectedRow]:
-        """Add the rows that have been attached to an anchor since the write, and return them."""
+        """Add and return the rows that other transactions have attached to an anchor since the write."""
         using = self._using
+        binding = write.change.binding
         with activate_tenant(write.active_tenant, using):
             pks = {pk for part in write.select_attached(using) for pk in part.values_list("pk", flat=True)}
-            found = [write.change.binding.identify_row(pk, using) for pk in sorted(pks)]
-        rows = [row for row in found if row not in self._changes]
-        if has_suppressed(using):  # Unlike the rows of other transactions, its own new ones have no lock.
-            by_key = {locks.build_row_key(row): row for row in rows}
-            rows = [by_key[lock.key] for part in select_by_keys(RowLock, by_key, using) for lock in part]
+            found = [binding.identify_row(pk, using) for pk in pks]
+            # This transaction can have attached rows without an event, as in a suppressed write.
+            by_key = {locks.build_row_key(row): row for row in found if row not in self._changes}
+            contended = locks.read_contended(by_key, locks.get_moment(using) or self._held.moment, using)
+            locks.run(using, [], [contended])
+            late_pks = [by_key[key].pk for key in contended.values]
+            visible = run_with_variables(
+                write.change.variables, partial(write.list_connected, late_pks, using)
+            )
+            rows = [binding.identify_row(pk, using) for pk in visible]
         for row in rows:
             self._participants.add(row, replace(write.change, pk=row.pk), write.active_tenant)
         self._late_rows += rows
@@ -397,11 +412,9 @@ class Turn:
         ]
         if not rows:
             return
-        events = locks.read(
-            last_events.find_last_events(last_events.index_by_row_key(self._participants, rows)), using
-        )
-        locks.run(using, [], [events])
-        for row in set(late_rows) - last_events.apply_events(self._participants, rows, events.values):
+        lookups = last_events.build_lookups(self._participants, rows)
+        locks.run(using, [], [lookup.read for lookup in lookups])
+        for row in set(late_rows) - last_events.apply_events(self._participants, lookups):
             with self._participants.activate(row):
                 restore = partial(last_events.restore_state, row, self._writes, using)
                 run_with_variables(self._changes[row][0].variables, restore)

@@ -5,18 +5,21 @@ from urllib.parse import urlsplit
 
 import pytest
 from django.db import IntegrityError, connection, connections, transaction
+from django.db.models.signals import post_save
 from psycopg import IsolationLevel
 
 from scripts.services import PgBouncer
-from tests.support.connect.model_events import count_queries, events
+from tests.connect.bulk.models import Account, Cafe, Place
+from tests.support.connect.model_events import connect, count_queries, events
 from tests.support.plugins.servers import requires
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import emit, suppress_model_events
+from tests.support.waiting import wait_for
+from webhooks_app import emit, emit_model_events
 from webhooks_app.connect import outbox
 from webhooks_app.models import OutboxEntry, RowLock
 
 from .configurations import Configuration
-from .models import Customer, Order, Product, Tag
+from .models import Customer, InternalOrder, Order, Product, Tag
 from .shop import change, create_order, create_shop, load
 from .workers import Worker
 
@@ -140,20 +143,14 @@ def test_lock_timeout_of_the_project_survives_a_late_row(schedule):
     schedule.check()
 
 
-@pytest.mark.parametrize("attachment", ["created", "suppressed"])
-def test_late_row_whose_event_is_gone_leaves_its_tenant_with_the_data_that_it_had(schedule, attachment):
+def test_late_row_whose_event_is_gone_leaves_its_tenant_with_the_data_that_it_had(schedule):
     schedule.connect(Configuration())
     shop = create_shop()
     change(shop.organizations[2], name="secret")
     (mover,) = schedule.begin(1)
     mover.write(change, shop.customers[1], organization=shop.organizations[2])
-    if attachment == "created":
-        create_order(shop.customers[1])
-    else:
-        with suppress_model_events():
-            create_order(shop.customers[1])
+    create_order(shop.customers[1])
     schedule.mirror.receive()
-    schedule.mirror.rows = schedule.read_database()
     OutboxEntry.objects.all().delete()
     mover.commit()
     schedule.check()
@@ -163,15 +160,81 @@ def test_late_row_whose_event_is_gone_leaves_its_tenant_with_the_data_that_it_ha
     ]
 
 
-def test_suppressed_row_of_the_same_transaction_is_not_late(tables):
-    Configuration().connect()
-    customer = create_shop().customers[1]
-    OutboxEntry.objects.all().delete()
-    with transaction.atomic():
-        change(customer, email="new")
-        with suppress_model_events():
-            create_order(customer)
-    assert events() == []
+@pytest.mark.parametrize("write", ["line", "deletion"])
+def test_event_of_a_proxy_says_nothing_about_the_receivers_of_its_model(schedule, write):
+    schedule.connect(Configuration(option="changes"))
+    shop = create_shop()
+    connect(lambda _: "secret", InternalOrder, tenant=lambda _: "staff", events={"updated": "internal"})
+    (writer,) = schedule.begin(1)
+    writer.write(load(shop.order).lines.create if write == "line" else Order.objects.all().delete)
+    if write == "line":
+        InternalOrder.objects.get().save()
+    else:  # The deletion holds the row, so a save would wait.
+        emit_model_events(InternalOrder.objects.all())
+    writer.commit()
+    schedule.check()
+
+
+def test_rows_of_a_parent_and_its_child_are_locked_in_one_order(schedule):
+    account = Account.objects.create()
+    first_cafe, held_cafe, last_cafe = (Cafe.objects.create(account=account) for _ in range(3))
+    connect(lambda _: {"id": 0}, Cafe, events={"updated": "cafe"})
+    connect(lambda _: {"id": 0}, Place, events={"updated": "place"})
+    holder, first, second = schedule.begin(3)
+
+    def announce(model, *cafes):
+        emit_model_events(model.objects.filter(pk__in=[cafe.pk for cafe in cafes]))
+
+    holder.write(announce, Place, held_cafe)
+    holder.write(emit, "explicit", {})
+    first.write(announce, Cafe, held_cafe, last_cafe)
+    first.write(announce, Place, first_cafe)
+    second.write(announce, Cafe, first_cafe)
+    second.write(announce, Place, last_cafe)
+    for started in (first, second):
+        started.write(emit, "explicit", {})
+    schedule.commit([0, 1, 2], pause_after=0)
+    for started in schedule.transactions:
+        started.future.result(TIMEOUT_SECONDS)
+    assert [name for name, _ in events()].count("explicit") == 3
+
+
+@pytest.mark.parametrize("deleted", ["tag", "customer"])
+def test_deletion_locks_the_dependents_of_a_shared_row_first_as_django_does(schedule, deleted):
+    schedule.connect(Configuration())
+    shop = create_shop()
+    tag = shop.order.tags.create()
+    row = tag if deleted == "tag" else shop.customers[0]
+    writer, deleter = schedule.begin(2)
+    writer.write(
+        lambda: load(shop.order).tags.remove(tag) if deleted == "tag" else change(shop.order, name="a")
+    )
+    deleter.write(load(row).delete)
+    writer.write(change, row, name="new")
+    schedule.commit([0, 1], pause_after=0)
+    schedule.check()
+
+
+def test_receiver_that_completes_a_row_runs_without_the_locks_of_its_anchors(schedule, listen):
+    def complete(instance, **_):
+        instance.lines.create()
+        change(tag, name="counted")
+
+    shop = create_shop()
+    tag = Tag.objects.create()
+    Order.objects.all().delete()
+    schedule.connect(Configuration(), lambda order: {"id": order.pk, "line": order.lines.get().pk})
+    listen(post_save, Order, complete)
+    (other,) = schedule.begin(1)
+    other.write(change, tag, name="other")
+    other.write(change, shop.customers[0], email="other")
+    with closing(Worker()) as creator:
+        created = creator.submit(create_order, shop.customers[0])
+        wait_for(lambda: run_sql(f"SELECT pg_blocking_pids({creator.pid})")[0])
+        other.commit()
+        created.result(TIMEOUT_SECONDS)
+    schedule.check()
+    assert [name for name, _ in events()] == ["created"]
 
 
 @pytest.mark.parametrize("split_by", ["size", "event_id"])
@@ -300,14 +363,20 @@ COSTS = {
     "create": (lambda shop: create_order(shop.customers[0]), 4),
     "save": (lambda shop: shop.order.save(), 4),
     "save a line": (lambda shop: shop.line.save(), 5),
-    "change the email": (lambda shop: change(shop.customers[0], email="new"), 10),
+    "change the email": (lambda shop: change(shop.customers[0], email="new"), 11),
 }
 
 
 @pytest.mark.parametrize("write", COSTS)
 def test_round_trips(tables, write):
     related = ["lines", "customer__email"]
-    Configuration().connect(lambda order: order.pk, related=related, tenant="customer_id")
+    connect(
+        lambda order: order.pk,
+        Order,
+        related=related,
+        tenant="customer_id",
+        owner=lambda row: ("order", row.pk),
+    )
     shop = create_shop()
     function, count = COSTS[write]
     assert count_queries(lambda: function(shop)) == count

@@ -187,10 +187,10 @@ def test_rows_of_a_parent_and_its_child_are_locked_in_one_order(schedule):
 
     holder.write(announce, Place, held_cafe)
     holder.write(emit, "explicit", {})
-    first.write(announce, Cafe, held_cafe, last_cafe)
-    first.write(announce, Place, first_cafe)
-    second.write(announce, Cafe, first_cafe)
-    second.write(announce, Place, last_cafe)
+    first.write(announce, Cafe, first_cafe, held_cafe)
+    first.write(announce, Place, last_cafe)
+    second.write(announce, Cafe, last_cafe)
+    second.write(announce, Place, first_cafe)
     for started in (first, second):
         started.write(emit, "explicit", {})
     schedule.commit([0, 1, 2], pause_after=0)

@@ -25,7 +25,8 @@ def create_tables():
     call_command("migrate", verbosity=0)
     with connection.schema_editor() as editor:
         for model in (*registry.get_models(), *bulk_registry.get_models()):
-            editor.create_model(model)
+            if not model._meta.proxy:
+                editor.create_model(model)
 
 
 def empty_tables():

@@ -69,7 +69,7 @@ class OutboxOnlyRouter:
     """Skip the app's tables that only workers use, because creating them is slow."""
 
     def allow_migrate(self, db, app_label, model_name=None, **hints):
-        return app_label != "webhooks_app" or model_name == "outboxentry"
+        return app_label != "webhooks_app" or model_name in ("outboxentry", "rowlock")
 
 
 class Cache(LocMemCache):

@@ -5,6 +5,7 @@ import sys
 import time
 from collections import Counter
 from functools import partial
+from secrets import token_urlsafe
 
 import pytest
 
@@ -51,8 +52,8 @@ def add_receivers(site):
 
 
 def emit_large_events(site, count=30):
-    """Emit events whose bodies a worker reads while it holds the fan-out lock."""
-    return site.stage.emit_many(count, tenant="filtered", data={"total": 100, "text": "x" * 20_000})
+    """Emit events whose bodies a worker reads while it holds the fan-out lock. They do not compress."""
+    return site.stage.emit_many(count, tenant="filtered", data={"total": 100, "text": token_urlsafe(20_000)})
 
 
 def check_takeover(site, failure, kind="run", **connection):
@@ -161,7 +162,7 @@ def test_worker_with_a_quarter_of_a_core_stays_connected(site, postgres):
     worker = site.start_worker(options="sslmode=require").await_ready()
     log_start = len(postgres.log.read_text())
     with quarter_of_a_core([worker.pid]):
-        site.stage.emit_many(100, tenant="filtered", data={"total": 0, "text": "x" * 80_000})
+        site.stage.emit_many(100, tenant="filtered", data={"total": 0, "text": token_urlsafe(80_000)})
         site.check_sent_once(emit_large_events(site))
     assert "FATAL" not in postgres.log.read_text()[log_start:]
     assert not worker.said("Retrying a transaction")

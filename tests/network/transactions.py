@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
+from secrets import token_urlsafe
 from typing import NamedTuple
 from uuid import uuid4
 
@@ -56,7 +57,8 @@ from webhooks_app.worker import inline
 from webhooks_app.worker.sweep import run_sweep
 
 EVENTS = 15
-DATA = {"total": 100, "text": "x" * 19_000}
+# The text must stay large when it is compressed.
+DATA = {"total": 100, "text": token_urlsafe(19_000)}
 FILTER = {"data.total": {"$gte": 100}}
 
 

@@ -44,6 +44,7 @@ _FIND_LAST_EVENTS: Final = """
         LIMIT 1
     ) AS event
 """
+_IS_RECENT: Final = f"WHERE ({locks.IS_CONCURRENT}) OR (%s AND transaction_id = txid_current())"
 
 
 class Lookup(NamedTuple):
@@ -54,13 +55,18 @@ class Lookup(NamedTuple):
 
 
 def build_lookups(
-    participants: Participants, rows: Collection[ConnectedRow], since: str | None = None
+    participants: Participants,
+    rows: Collection[ConnectedRow],
+    since: str | None = None,
+    *,
+    includes_own: bool = False,
 ) -> list[Lookup]:
     """Return the reads for these rows. A model and its proxy have the same `row_key`, but their own types.
 
     Args:
         since: A moment after which another transaction must have committed the event. An earlier one is less
             certain than the row itself, because writes can be suppressed, and events skipped or erased.
+        includes_own: Whether an event of the current transaction also counts.
     """
     using = participants.using
     lookups = []
@@ -71,7 +77,7 @@ def build_lookups(
         if since is None:
             query = Fragment(_FIND_LAST_EVENTS, arrays)
         else:
-            query = Fragment(f"{_FIND_LAST_EVENTS} WHERE {locks.IS_CONCURRENT}", [*arrays, since])
+            query = Fragment(_FIND_LAST_EVENTS + _IS_RECENT, [*arrays, since, includes_own])
         lookups.append(Lookup(locks.read(query, using), by_key))
     return lookups
 
@@ -114,18 +120,25 @@ def apply_events(participants: Participants, lookups: Collection[Lookup]) -> set
         for event in chain.from_iterable(select_by_keys(OutboxEntry, read.values, participants.using)):
             row = rows[event.row_key]
             with participants.activate(row):
-                _apply_event(row, participants.changes[row], event, participants.using)
+                _apply_event(row, participants.find_deletion(row), event, participants.using)
             reported.add(row)
     return reported
 
 
-def _apply_event(row: ConnectedRow, changes: list[Change], event: OutboxEntry, using: str) -> None:
+def apply_last_events(participants: Participants, rows: Collection[ConnectedRow]) -> set[ConnectedRow]:
+    """Do what `apply_events()` does with each row's last event, however old that is."""
+    if lookups := build_lookups(participants, rows):
+        locks.run(participants.using, [], [lookup.read for lookup in lookups])
+    return apply_events(participants, lookups)
+
+
+def _apply_event(row: ConnectedRow, deletion: Change | None, event: OutboxEntry, using: str) -> None:
     binding, pk, _ = row
-    if changes[0].action == DELETED:
-        draft = changes[0].draft
+    if deletion:
+        draft = deletion.draft
         known = read_event(binding, event, draft)
         if draft is None or known.tenant != (draft.tenant_id or ""):
-            changes[0].draft = build_deleted_draft(binding, known)
+            deletion.draft = build_deleted_draft(binding, known)
         return
     last = find_last_entry(binding, pk, using)
     if last and last.is_deleted:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..db.schemas import activate_tenant
-from .bindings import Binding, ConnectedRow
+from .bindings import DELETED, Binding, ConnectedRow
 from .recording import Change
 
 
@@ -22,6 +22,10 @@ class Participants:
         """Add a row that has no waiting change."""
         self.changes[row] = [change]
         self.tenants[row] = active_tenant
+
+    def find_deletion(self, row: ConnectedRow) -> Change | None:
+        """Return the row's first deletion, which is recorded before its other changes."""
+        return next((change for change in self.changes[row] if change.action == DELETED), None)
 
     def activate(self, row: ConnectedRow) -> AbstractContextManager[None]:
         """Return a context manager that activates the row's tenant."""

@@ -35,7 +35,7 @@ from . import judged_rows, last_events, locks, shared_rows
 from .bindings import CREATED, DELETED, ConnectedRow
 from .contexts import run_with_variables
 from .counters import has_shared_owner, list_draft_counters, predict_counters
-from .entries import find_last_entry, has_open_event
+from .entries import find_last_entry
 from .instances import build_row_query, keep_values, lock_row, select_by_keys, set_loaded_rows_aside
 from .internals.transactions import is_committed_on_exit, reserve_savepoint
 from .locks import Read
@@ -62,7 +62,6 @@ class _Held:
         is_in_order: Whether the missing locks all follow those that are held.
         is_limited: Whether the last round trip had the app's limit on its waits.
         moment: When the anchors were last read.
-        lookups: The events that other transactions have written since the states of their rows were read.
         contended: The locks of rows and anchors that others have held since the judged rows were read.
     """
 
@@ -73,7 +72,6 @@ class _Held:
     is_in_order: bool = True
     is_limited: bool = False
     moment: str = ""
-    lookups: list[last_events.Lookup] = field(default_factory=list)
     contended: set[int] = field(default_factory=set)
 
 
@@ -121,7 +119,6 @@ class Turn:
                 self._lock()
         except _StricterIsolation:
             return None
-        last_events.apply_events(self._participants, self._held.lookups)
         if self._is_final:
             return self._finish()
         for binding, rows in self._participants.group(self._held.rows):
@@ -188,6 +185,7 @@ class Turn:
         rows = list(self._changes)
         while True:
             anchors = self._lock_rows(opening, rows)
+            self._find_late_states(rows)
             if not (anchors or held.anchors):
                 return
             keeps_row = len(self._changes) == 1 and not self._writes
@@ -204,12 +202,11 @@ class Turn:
         held = self._held
         keys, removed_keys = self._list_row_locks([row for row in rows if row not in held.rows])
         since = locks.get_moment(using)
-        doubtful = [row for row in rows if since and self._may_be_reported(row, is_locked=row in keys)]
+        lookups = self._build_lookups(rows, keys, since) if since else []
         anchor_reads = self._build_anchor_reads(rows) if self._is_final else []
-        if not (opening or keys or doubtful or anchor_reads):
+        if not (opening or keys or lookups or anchor_reads):
             return {}
         status = locks.read_status(using)
-        lookups = last_events.build_lookups(self._participants, doubtful, since)
         contended = [locks.read_contended(keys.values(), since, using)] if since and self._judgments else []
         statements = [locks.lock_rows(list(dict.fromkeys(keys.values())))] if keys else []
         if removed_keys:
@@ -233,7 +230,7 @@ class Turn:
         if only_row and values:
             keep_values(only_row.binding.model, values, using)
         held.rows.update(keys)
-        held.lookups += lookups
+        last_events.apply_events(self._participants, lookups)
         held.contended.update(*(read.values for read in contended))
         anchors = {
             locks.build_shared_key(model, schema, text): is_exclusive
@@ -288,21 +285,36 @@ class Turn:
                 continue
             with self._participants.activate(group[0]):
                 for row in group:
-                    if self._is_final or not has_open_event(binding, row.pk, using):
-                        keys[row] = locks.build_row_key(row)
+                    keys[row] = locks.build_row_key(row)
                     last = find_last_entry(binding, row.pk, using) if self._is_deleted(row) else None
                     if last and last.is_removed:
-                        removed_keys.append(locks.build_row_key(row))
+                        removed_keys.append(keys[row])
         return {row: keys[row] for row in locks.sort_rows(keys)}, removed_keys
 
     def _is_deleted(self, row: ConnectedRow) -> bool:
-        return self._changes[row][-1].action == DELETED
+        direct = [change for change in self._changes[row] if not change.is_indirect]
+        return bool(direct) and direct[-1].action == DELETED
 
-    def _may_be_reported(self, row: ConnectedRow, *, is_locked: bool) -> bool:
-        """Return whether the row's events depend on a state that another transaction can have replaced."""
-        action = self._changes[row][0].action
-        is_stateful = row.binding.compares_states or row.binding.follows_moves
-        return is_stateful and (action == DELETED or (is_locked and action != CREATED))
+    def _build_lookups(
+        self, rows: list[ConnectedRow], locked: Collection[ConnectedRow], since: str
+    ) -> list[last_events.Lookup]:
+        """Return the reads for the rows whose events depend on a state that can be outdated."""
+        participants = self._participants
+        lookups = []
+        for binding, group in participants.group(rows):
+            if not (binding.compares_states or binding.follows_moves):
+                continue
+            has_anchors = bool(shared_rows.list_anchors(binding))
+            by_need: dict[bool, list[ConnectedRow]] = {True: [], False: []}
+            for row in group:
+                is_deleted = participants.find_deletion(row) is not None
+                if is_deleted or (row in locked and self._changes[row][0].action != CREATED):
+                    # An anchor can have changed since an early event, which a compared state includes.
+                    is_remembered = binding.compares_states and not is_deleted
+                    by_need[has_anchors and not (is_remembered or row in self._unchanged_rows)].append(row)
+            for includes_own, doubtful in by_need.items():
+                lookups += last_events.build_lookups(participants, doubtful, since, includes_own=includes_own)
+        return lookups
 
     def _get_only_row(self) -> ConnectedRow | None:
         """Return the row that is read together with its lock, which saves a round trip."""
@@ -382,39 +394,29 @@ class Turn:
             for row in (self._judgments if contended else ())
             if has_changed_anchor or locks.build_row_key(row) in contended
         ]
-        self._find_known_states([row for row in outdated if self._judgments[row].is_recorded])
-        return [
-            *(row for row in outdated if row in self._unchanged_rows and self._is_stored(row)),
-            *self._late_rows,
+        rechecked = [row for row in outdated if row in self._unchanged_rows and self._is_stored(row)]
+        movable = [
+            row
+            for row in rechecked
+            if self._judgments[row].is_recorded
+            and row.binding.follows_moves
+            and not row.binding.compares_states
         ]
+        last_events.apply_last_events(self._participants, movable)
+        return [*rechecked, *self._late_rows]
 
     def _is_stored(self, row: ConnectedRow) -> bool:
         with self._participants.activate(row):
             last = find_last_entry(row.binding, row.pk, self._using)
         return not (last and last.is_deleted)
 
-    def _find_known_states(self, early_rows: list[ConnectedRow]) -> None:
-        """Only its last event says who has a row that was serialized too early, or found too late."""
-        using = self._using
-        stateful = {
+    def _find_late_states(self, rows: Collection[ConnectedRow]) -> None:
+        """Find out what receivers know of those rows that are late, and so were not read before the write."""
+        bindings = {
             write.change.binding for write in self._writes if write.change.binding.needs_state(write.watch)
         }
-        late_rows = [row for row in self._late_rows if row.binding in stateful]
-        rows = late_rows + [
-            row
-            for row in early_rows
-            # A binding that compares states remembers what its early event has reported.
-            if (
-                self._changes[row][0].action == DELETED
-                if row.binding.compares_states
-                else row.binding.follows_moves
-            )
-        ]
-        if not rows:
-            return
-        lookups = last_events.build_lookups(self._participants, rows)
-        locks.run(using, [], [lookup.read for lookup in lookups])
-        for row in set(late_rows) - last_events.apply_events(self._participants, lookups):
+        late_rows = {row for row in self._late_rows if row.binding in bindings}.intersection(rows)
+        for row in late_rows - last_events.apply_last_events(self._participants, late_rows):
             with self._participants.activate(row):
-                restore = partial(last_events.restore_state, row, self._writes, using)
+                restore = partial(last_events.restore_state, row, self._writes, self._using)
                 run_with_variables(self._changes[row][0].variables, restore)

@@ -10,13 +10,17 @@ from webhooks_app.models import OutboxEntry, OwnerSequence
 class Mirror:
     """The rows that the events describe. Use it only while no transaction is open.
 
+    Args:
+        tolerates_deletions: Whether a tenant may get `deleted` for a row that it lacks.
+
     Attributes:
         rows: The data of each row, by tenant and ID.
         wrong_events: Each `created` for a row that the tenant had, and other event for a row that it lacked.
         wrong_numbers: The gaps and repetitions in the sequence numbers.
     """
 
-    def __init__(self):
+    def __init__(self, *, tolerates_deletions=False):
+        self._tolerates_deletions = tolerates_deletions
         self.rows = {}
         self.wrong_events = []
         self.wrong_numbers = []
@@ -49,8 +53,10 @@ class Mirror:
 
     def _apply(self, action, tenant, data):
         key = (tenant, data["id"])
-        self._histories.setdefault(data["id"], []).append(f"{action} for {tenant}")
-        if (key in self.rows) == (action == "created"):
+        history = self._histories.setdefault(data["id"], [])
+        is_tolerated = self._tolerates_deletions and action == "deleted" and key not in self.rows
+        history.append(f"{action} for {tenant}")
+        if (key in self.rows) == (action == "created") and not is_tolerated:
             self.wrong_events.append(self._describe(*key))
         self.rows[key] = normalize(data)
         if action == "deleted":

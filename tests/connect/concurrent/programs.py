@@ -197,7 +197,7 @@ class OrderProgram(ConcurrentProgram):
             Customer: {
                 "renamed customer": lambda: self.save(customer, name=name),
                 "changed email": lambda: self.save(customer, email=name),
-                "changed balance": lambda: self.save(customer, balance=F("balance") + 1),
+                "changed balance": lambda: save_fields(customer, balance=F("balance") + 1),
                 "moved customer": lambda: self.save(customer, organization=organization),
                 "moved and renamed customer": lambda: self.save(
                     customer, organization=organization, name=name

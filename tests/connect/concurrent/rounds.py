@@ -69,7 +69,8 @@ class Rounds:
     def run(self, count, *, is_connected=True):
         if is_connected:
             self.configuration.connect()
-        mirror = Mirror()
+        # A transaction can delete a row that meets the condition only with its own writes.
+        mirror = Mirror(tolerates_deletions=self.configuration.option == "condition")
         wrong_rows = {}
         with ExitStack() as stack:
             workers = [stack.enter_context(closing(Worker())) for _ in range(WORKER_COUNT)]

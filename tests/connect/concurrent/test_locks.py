@@ -9,7 +9,7 @@ from django.db.models.signals import post_save
 from psycopg import IsolationLevel
 
 from scripts.services import PgBouncer
-from tests.connect.bulk.models import Account, Cafe, Place
+from tests.connect.bulk.models import Account, Board, Cafe, Card, Column, Member, Place
 from tests.support.connect.model_events import connect, count_queries, events
 from tests.support.plugins.servers import requires
 from tests.support.timeouts import TIMEOUT_SECONDS
@@ -380,3 +380,47 @@ def test_round_trips(tables, write):
     shop = create_shop()
     function, count = COSTS[write]
     assert count_queries(lambda: function(shop)) == count
+
+
+@pytest.mark.parametrize("option", ["plain", "changes"])
+def test_cascade_of_the_database_during_a_move(schedule, option):
+    """The deleted votes queue a change of their card before its own deletion."""
+    schedule.connect(Configuration("cards", option))
+    boards = [Board.objects.create() for _ in range(2)]
+    columns = [Column.objects.create(board=board) for board in boards]
+    parent = Card.objects.create(column=columns[0])
+    card = Card.objects.create(column=columns[1], parent=parent)
+    card.votes.create(member=Member.objects.create())
+    mover, deleter = schedule.begin(2)
+    mover.write(change, columns[1], board=boards[0])
+    deleter.write(load(parent).delete)
+    schedule.commit([0, 1], pause_after=0)
+    schedule.check()
+
+
+@pytest.mark.parametrize("option", ["plain", "changes"])
+@pytest.mark.parametrize("write", ["save", "deletion"])
+def test_early_row_is_written_again_after_its_customer_has_moved(schedule, option, write):
+    schedule.connect(Configuration(option=option))
+    shop = create_shop()
+    (writer,) = schedule.begin(1)
+    writer.write(create_order, shop.customers[1])
+    writer.write(emit, "explicit", {})
+    change(shop.customers[1], organization=shop.organizations[2])
+    orders = Order.objects.filter(name="new")
+    writer.write(lambda: change(orders.get(), name="newer") if write == "save" else orders.delete())
+    writer.write(emit, "explicit", {})
+    writer.commit()
+    schedule.check()
+
+
+def test_counter_of_a_concurrent_event_is_locked_before_the_anchors(schedule):
+    schedule.connect(Configuration(owner="parent"))
+    shop = create_shop()
+    (writer,) = schedule.begin(1)
+    writer.write(change, shop.order, customer=shop.customers[1])
+    change(shop.customers[0], organization=shop.organizations[2])
+    writer.commit()
+    schedule.check()
+    first = next(each.sql for each in writer.worker.statements if "webhooks_app_ownersequence" in each.sql)
+    assert f'''unnest('{{"{shop.regions[1].pk}","{shop.regions[2].pk}"}}''' in first

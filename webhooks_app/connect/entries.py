@@ -27,6 +27,7 @@ class Entry:
             is written after the commit, which then serializes the row again.
         is_deleting: Whether Django is deleting the row. The snapshot is then that of the deletion's event.
         may_be_outdated: Whether another transaction can have reported the row since that snapshot.
+        follows_shared_write: Whether the snapshot can include an earlier write through an anchor.
         is_deleted: Whether the deletion has ended. After a soft deletion, the row is still stored.
         is_removed: Whether Django's `delete()` has removed the row.
     """
@@ -43,6 +44,7 @@ class Entry:
     occasion: Occasion = Occasion.OTHER
     is_deleting: bool = False
     may_be_outdated: bool = False
+    follows_shared_write: bool = False
     is_deleted: bool = False
     is_removed: bool = False
 

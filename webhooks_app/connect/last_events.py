@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -16,12 +17,13 @@ from ..pipeline.emitting.emit import Draft
 from . import locks, moves
 from .attributes import NO_ATTRIBUTES
 from .bindings import DELETED, Binding, ConnectedRow
+from .contexts import run_with_variables
 from .entries import Entry, find_last_entry, remember
 from .instances import load_row, select_by_keys
 from .locks import Read
 from .participants import Participants
 from .recording import Change, get_known_state
-from .shared_rows import SharedWrite, restore_related_rows
+from .shared_rows import SharedWrite, list_writes, restore_related_rows
 from .snapshots import (
     EXCLUDED,
     Occasion,
@@ -149,10 +151,31 @@ def _apply_event(row: ConnectedRow, deletion: Change | None, event: OutboxEntry,
         _set_known_state(binding, pk, known, using)
 
 
-def restore_state(row: ConnectedRow, writes: Collection[SharedWrite], using: str) -> None:
+def find_earlier_states(participants: Participants, rows: set[ConnectedRow]) -> None:
+    """Find out what receivers know of rows that were not read before the writes through their anchors."""
+    using = participants.using
+    unreported = rows - apply_last_events(participants, rows)
+    writes = list_writes(using) if unreported else []
+    for row in unreported:
+        with participants.activate(row):
+            run_with_variables(
+                participants.changes[row][-1].variables, partial(_restore_state, row, writes, using)
+            )
+
+
+def follows_shared_write(participants: Participants, row: ConnectedRow) -> bool:
+    """Return whether a row's known state was read after a write through an anchor, which it can include."""
+    if not row.binding.compares_states:
+        return False
+    with participants.activate(row):
+        last = find_last_entry(row.binding, row.pk, participants.using)
+    return last is not None and (last.follows_shared_write or participants.find_deletion(row) is not None)
+
+
+def _restore_state(row: ConnectedRow, writes: Collection[SharedWrite], using: str) -> None:
     """Let the changes of a row that has no event start from its state before `writes`."""
     binding, pk, _ = row
-    known = EXCLUDED if binding.condition else None
+    known = EXCLUDED if binding.condition and find_last_entry(binding, pk, using) is None else None
     stored = load_row(binding.model, pk, using)
     own_writes = [write for write in writes if write.change.binding is binding]
     with suppress_serializer_errors(), read_stored_rows(using):

@@ -54,6 +54,9 @@ _CLAIM: Final = f"""
         UPDATE webhooks_app_rowlock
         SET transaction_id = txid_current()
         WHERE key = ANY(%s::bigint[]) AND transaction_id <> txid_current() AND {_IS_READ_COMMITTED}
+    ), removed AS (
+        DELETE FROM webhooks_app_rowlock
+        WHERE key = ANY(%s::bigint[]) AND {_IS_READ_COMMITTED}
     )
 """
 # Whether another transaction has written a row since a moment. A restored row can have a future ID.
@@ -83,7 +86,6 @@ _SELECT_ROW: Final = """
     FROM (SELECT) AS one
     LEFT JOIN (SELECT true, stored.* FROM ({}) AS stored) AS webhooks_app_row ON true
 """
-_REMOVE: Final = f"DELETE FROM webhooks_app_rowlock WHERE key = ANY(%s::bigint[]) AND {_IS_READ_COMMITTED}"
 
 _moments: TransactionHistory[str] = TransactionHistory()
 
@@ -184,11 +186,6 @@ def lock_shared_rows(is_exclusive: Mapping[int, bool]) -> Fragment:
     return Fragment(_LOCK_SHARED_ROWS, [array, array, modes])
 
 
-def remove(keys: Collection[int]) -> Fragment:
-    """Return a statement that removes the locks of deleted rows. They stay locked until the commit."""
-    return Fragment(_REMOVE, [_format_keys(keys)])
-
-
 def limit_waits(statements: Sequence[Fragment], share: float) -> list[Fragment]:
     """Make statements fail once they have waited for this share of PostgreSQL's `deadlock_timeout`."""
     return [Fragment(_LIMIT_WAITS, [share]), *statements, Fragment(_RESTORE_WAITS)]
@@ -225,17 +222,19 @@ def run(
     reads: Sequence[Read] = (),
     *,
     claimed: Collection[int] = (),
+    removed: Collection[int] = (),
     row_query: Fragment | None = None,
 ) -> Sequence[Any] | None:
     """Run statements, and then the reads. This takes one round trip for each of their tenants.
 
     Args:
         claimed: The exclusive locks that get the ID of this transaction, after the reads have seen them.
+        removed: Those of them that are deleted instead, because their rows are. They stay locked.
         row_query: A query of the active tenant for at most one row, which is returned.
     """
     pending = [Fragment(f"{sql};", params) for sql, params in statements]
     if claimed:
-        pending.append(Fragment(_CLAIM, [_format_keys(claimed)]))
+        pending.append(Fragment(_CLAIM, [_format_keys({*claimed} - {*removed}), _format_keys(removed)]))
     own_tenant = get_active_tenant(using)
     others = {
         id(read.active_tenant): read.active_tenant for read in reads if read.active_tenant is not own_tenant

@@ -185,7 +185,6 @@ class Turn:
         rows = list(self._changes)
         while True:
             anchors = self._lock_rows(opening, rows)
-            self._find_late_states(rows)
             if not (anchors or held.anchors):
                 return
             keeps_row = len(self._changes) == 1 and not self._writes
@@ -207,10 +206,8 @@ class Turn:
         if not (opening or keys or lookups or anchor_reads):
             return {}
         status = locks.read_status(using)
-        contended = [locks.read_contended(keys.values(), since, using)] if since and self._judgments else []
+        contended = [locks.read_contended(keys.values(), since, using)] if since and is_due(using) else []
         statements = [locks.lock_rows(list(dict.fromkeys(keys.values())))] if keys else []
-        if removed_keys:
-            statements.append(locks.remove(removed_keys))
         only_row = self._get_only_row()
         values = locks.run(
             using,
@@ -222,6 +219,7 @@ class Turn:
                 *(read for read, _, _, _ in anchor_reads),
             ],
             claimed=keys.values(),
+            removed=removed_keys,
             row_query=only_row and build_row_query(only_row.binding.model, only_row.pk, using),
         )
         is_read_committed, held.moment = status.values
@@ -230,8 +228,8 @@ class Turn:
         if only_row and values:
             keep_values(only_row.binding.model, values, using)
         held.rows.update(keys)
-        last_events.apply_events(self._participants, lookups)
         held.contended.update(*(read.values for read in contended))
+        self._correct_states(keys, lookups)
         anchors = {
             locks.build_shared_key(model, schema, text): is_exclusive
             for read, model, schema, is_exclusive in anchor_reads
@@ -410,13 +408,16 @@ class Turn:
             last = find_last_entry(row.binding, row.pk, self._using)
         return not (last and last.is_deleted)
 
-    def _find_late_states(self, rows: Collection[ConnectedRow]) -> None:
-        """Find out what receivers know of those rows that are late, and so were not read before the write."""
+    def _correct_states(self, keys: dict[ConnectedRow, int], lookups: list[last_events.Lookup]) -> None:
+        """Replace the known states of rows that have just been locked, if receivers have other ones."""
+        participants = self._participants
+        reported = last_events.apply_events(participants, lookups)
         bindings = {
             write.change.binding for write in self._writes if write.change.binding.needs_state(write.watch)
         }
-        late_rows = {row for row in self._late_rows if row.binding in bindings}.intersection(rows)
-        for row in late_rows - last_events.apply_last_events(self._participants, late_rows):
-            with self._participants.activate(row):
-                restore = partial(last_events.restore_state, row, self._writes, self._using)
-                run_with_variables(self._changes[row][0].variables, restore)
+        rows = {row for row in self._late_rows if row in keys and row.binding in bindings}
+        if shared_rows.has_writes(self._using):
+            # Another transaction can have attached these without an event.
+            contended = [row for row, key in keys.items() if key in self._held.contended]
+            rows.update(row for row in contended if last_events.follows_shared_write(participants, row))
+        last_events.find_earlier_states(participants, rows - reported)

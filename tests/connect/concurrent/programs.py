@@ -146,6 +146,7 @@ class ShopProgram(ConcurrentProgram, bulk_programs.ShopProgram):
                 bulk.Team: ["deleted team"],
             },
         )
+        del groups[bulk.Cafe]["asynchronous update"]  # If it fails, asgiref leaves a thread behind.
         name = self.name()
         groups[bulk.Cafe]["new cafe"] = lambda: bulk.Cafe.objects.create(
             name=name, account=self.pick(bulk.Account)

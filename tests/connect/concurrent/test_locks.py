@@ -19,6 +19,7 @@ from webhooks_app.connect import outbox
 from webhooks_app.models import OutboxEntry, RowLock
 
 from .configurations import Configuration
+from .mirror import Mirror
 from .models import Customer, InternalOrder, Order, Product, Tag
 from .shop import change, create_order, create_shop, load
 from .workers import Worker
@@ -424,3 +425,23 @@ def test_counter_of_a_concurrent_event_is_locked_before_the_anchors(schedule):
     schedule.check()
     first = next(each.sql for each in writer.worker.statements if "webhooks_app_ownersequence" in each.sql)
     assert f'''unnest('{{"{shop.regions[1].pk}","{shop.regions[2].pk}"}}''' in first
+
+
+@pytest.mark.parametrize("option", ["changes", "condition"])
+@pytest.mark.parametrize("write", ["line", "deletion"])
+def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(schedule, option, write):
+    """The row's state then includes the write to its customer, which receivers do not know of."""
+    schedule.connect(Configuration(option=option), lambda order: {"id": order.pk})
+    shop = create_shop()
+    name = "c" if option == "condition" else ""
+    customer = Customer.objects.create(organization=shop.organizations[0], name=name)
+    (writer,) = schedule.begin(1)
+    writer.write(change, customer, organization=shop.organizations[1], name="a")
+    if option == "condition":
+        shop.order = create_order(customer)
+    else:
+        change(shop.order, customer=customer)
+    writer.write(load(shop.order).lines.create if write == "line" else load(shop.order).delete)
+    writer.commit()
+    schedule.mirror = Mirror(tolerates_deletions=option == "condition")
+    schedule.check()

@@ -11,6 +11,7 @@ import webhooks_app
 from tests.ecosystem.project import database
 from tests.ecosystem.project.case import Case, Row, load, save
 from tests.ecosystem.project.delivering import deliver_all, receive
+from webhooks_app.models import RowLock
 
 SCHEMAS = ("a", "b")
 
@@ -148,6 +149,7 @@ def check_current_code():
 def check_deferred_transaction():
     """Each row is locked and serialized in its own schema, also if `emit()` is called in another one."""
     database.clear()
+    RowLock.objects.all().delete()
     create_silently()
     with transaction.atomic():
         visit(rename, add_line)
@@ -156,6 +158,7 @@ def check_deferred_transaction():
         visit(add_line, rename)
     names = [json.loads(body)["data"]["name"] for _, body in database.take_outbox_entries()]
     assert names == ["in a", "first", "explicit", "in b"], names
+    assert RowLock.objects.count() == len(SCHEMAS)
 
 
 def check_debouncing():

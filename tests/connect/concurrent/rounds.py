@@ -69,8 +69,8 @@ class Rounds:
     def run(self, count, *, is_connected=True):
         if is_connected:
             self.configuration.connect()
-        # A transaction can delete a row that meets the condition only with its own writes.
-        mirror = Mirror(tolerates_deletions=self.configuration.option == "condition")
+        # A transaction can delete a row that a tenant would have got only through that transaction's writes.
+        mirror = Mirror(tolerates_deletions=self.configuration.option != "plain")
         wrong_rows = {}
         with ExitStack() as stack:
             workers = [stack.enter_context(closing(Worker())) for _ in range(WORKER_COUNT)]

@@ -409,6 +409,7 @@ def test_pages_have_each_endpoint_once_and_take_the_same_queries():
         return len(queries), event_id
 
     created = add_endpoints()
+    list_outcomes(publish())  # The first reading of a numbered event creates the key of the sequence IDs.
     few, _ = count_queries()
     created += add_endpoints() + add_endpoints()
     many, event_id = count_queries()

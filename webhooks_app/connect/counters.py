@@ -3,9 +3,10 @@
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import cache, partial
+from itertools import batched
 from typing import Any
 
-from django.db.models import Model
+from django.db.models import ForeignKey, Model
 
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.sequences import CounterKey, list_locked_keys
@@ -14,7 +15,7 @@ from .attributes import copy_row
 from .bindings import DELETED, Binding, ConnectedRow
 from .contexts import run_with_variables
 from .entries import find_last_entry
-from .instances import for_each_row, keep_row, load_row
+from .instances import ROWS_PER_QUERY, keep_row, load_row, read_ahead
 from .participants import Participants
 from .recipients import RowNeeded, build_unreadable_row, read_argument
 from .recording import Change, get_known_state
@@ -38,36 +39,59 @@ def list_draft_counters(drafts: Iterable[Draft | None]) -> set[CounterKey]:
 
 
 def predict_counters(
-    participants: Participants, rows: Collection[ConnectedRow], *, keeps_row: bool = False
+    participants: Participants, rows: Collection[ConnectedRow], *, keeps_rows: bool = False
 ) -> set[CounterKey]:
     """Return the counters for the current state of each row, and for the state that its receivers have.
 
     Args:
-        keeps_row: Whether there is only one row, which is locked, and need not be read again for its event.
+        keeps_rows: Whether the rows are locked, and need not be read again for their events.
     """
     using = participants.using
     counters: set[CounterKey] = set()
-
-    def add(binding: Binding, pk: Any) -> None:
-        changes = participants.changes[binding.identify_row(pk, using)]
-        list_drafts = partial(_list_drafts, changes, using, keeps_row=keeps_row)
-        counters.update(list_draft_counters(run_with_variables(changes[-1].variables, list_drafts)))
-
     for binding, group in participants.group([row for row in rows if "owner" in row.binding.getters]):
-        with participants.activate(group[0]):
-            for_each_row(binding.model, [row.pk for row in group], using, partial(add, binding))
+        for part in batched(group, ROWS_PER_QUERY, strict=False):
+            pks = [row.pk for row in part if participants.changes[row][-1].action != DELETED]
+            stored: list[Model] = []
+            with (
+                participants.activate(part[0]),
+                read_ahead(binding.model, pks, using, joins=_list_joins(binding)),
+            ):
+                for row in part:
+                    changes = participants.changes[row]
+                    list_drafts = partial(_list_drafts, changes, stored, using)
+                    counters |= list_draft_counters(run_with_variables(changes[-1].variables, list_drafts))
+            for instance in stored if keeps_rows else ():
+                keep_row(instance, using)
     return counters
 
 
-def _list_drafts(changes: list[Change], using: str, *, keeps_row: bool) -> list[Draft | None]:
+@cache
+def _list_joins(binding: Binding) -> list[str]:
+    """Return the foreign keys on the paths of `tenant` and `owner`, as lookups for `select_related()`."""
+    joins = []
+    for path in (binding.declared.get("tenant"), binding.declared.get("owner")):
+        model: Any = binding.model
+        steps = []
+        for name in path.split(".") if isinstance(path, str) else ():
+            key = next((field for field in model._meta.concrete_fields if field.name == name), None)
+            if not (isinstance(key, ForeignKey) and key.db_constraint):
+                break
+            steps.append(name)
+            model = key.related_model
+        if steps:
+            joins.append("__".join(steps))
+    return joins
+
+
+def _list_drafts(changes: list[Change], stored: list[Model], using: str) -> list[Draft | None]:
+    """Return the events that a row's changes can have, and add the row to `stored` if it is read."""
     last = changes[-1]
     binding = last.binding
     known = get_known_state(binding, last.pk, using, find_last_entry(binding, last.pk, using))
     drafts = [known.draft if known else None, *(change.draft for change in changes)]
     with suppress_serializer_errors():  # The error is raised for the event.
         if last.action != DELETED and (row := load_row(binding.model, last.pk, using)):
-            if keeps_row:
-                keep_row(row, using)
+            stored.append(row)
             with read_stored_rows(using):
                 drafts.append(_build_draft(last, row, using))
     return drafts

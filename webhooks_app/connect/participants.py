@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
 
-from ..db.schemas import activate_tenant
+from ..db.schemas import activate_tenant, get_active_tenant
 from .bindings import DELETED, Binding, ConnectedRow
 from .recording import Change
 
@@ -30,6 +30,11 @@ class Participants:
     def activate(self, row: ConnectedRow) -> AbstractContextManager[None]:
         """Return a context manager that activates the row's tenant."""
         return activate_tenant(self.tenants[row], self.using)
+
+    def are_all_active(self) -> bool:
+        """Return whether no row needs another tenant than the active one."""
+        active = get_active_tenant(self.using)
+        return all(self.tenants[row] is active for row in self.changes)
 
     def group(self, rows: Iterable[ConnectedRow]) -> list[tuple[Binding, list[ConnectedRow]]]:
         """Return the rows of each binding and schema."""

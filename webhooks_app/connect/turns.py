@@ -16,6 +16,7 @@ commit if an anchor has changed since. Its transaction can go on to lock rows in
 about to commit also starts again if it waits long for a row while it holds others.
 """
 
+import logging
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -26,8 +27,9 @@ from django.db.models import Model
 
 from ..db.broken_transactions import is_broken
 from ..db.dialect import Fragment
-from ..db.drivers import execute_directly, sqlstate
-from ..db.schemas import activate_tenant, get_active_tenant, get_schema
+from ..db.drivers import execute_directly
+from ..db.schemas import activate_tenant, get_schema
+from ..db.transactions import is_lock_timeout
 from ..events import join_transaction
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.sequences import CounterKey, build_counter_lock
@@ -36,15 +38,24 @@ from .bindings import CREATED, DELETED, ConnectedRow
 from .contexts import run_with_variables
 from .counters import has_shared_owner, list_draft_counters, predict_counters
 from .entries import find_last_entry
-from .instances import build_row_query, keep_values, lock_row, select_by_keys, set_loaded_rows_aside
+from .instances import (
+    ROWS_PER_QUERY,
+    build_row_query,
+    forget_loaded_rows,
+    keep_values,
+    lock_row,
+    select_by_keys,
+    set_loaded_rows_aside,
+)
 from .internals.transactions import is_committed_on_exit, reserve_savepoint
 from .locks import Read
 from .participants import Participants
 from .shared_rows import SharedWrite
 
+logger = logging.getLogger("webhooks_app.pipeline")
+
 # After this many starts, a transaction waits for a further lock, at the risk of a deadlock.
 MAX_STARTS: Final = 10
-_LOCK_NOT_AVAILABLE: Final = "55P03"
 # The waits before a transaction starts again, as shares of `deadlock_timeout`.
 _WAIT_IN_ORDER: Final = 0.25
 _WAIT_OUT_OF_ORDER: Final = 0.002
@@ -160,10 +171,15 @@ class Turn:
                 try:
                     return self._start(opening)
                 except OperationalError as error:
-                    if not (self._held.is_limited and sqlstate(error) == _LOCK_NOT_AVAILABLE):
+                    if not (self._held.is_limited and is_lock_timeout(error)):
                         raise
                     self._release(error)
                 opening = []
+            logger.warning(
+                "A commit has released its locks for model events %d times, because others needed them. It "
+                "now waits for them, and can deadlock. Call emit() only after a transaction's last write.",
+                MAX_STARTS - 1,
+            )
         self._held = _Held()
         return self._start(opening)
 
@@ -174,6 +190,7 @@ class Turn:
             execute_directly(connections[self._using], roll_back.sql)
         except DatabaseError:  # The key checks have failed, and they precede the savepoint.
             raise error from error.__cause__
+        forget_loaded_rows(self._using)
         if self._held.is_in_order:
             keys, _ = self._list_row_locks(list(self._changes))
             locks.run(
@@ -187,8 +204,8 @@ class Turn:
             anchors = self._lock_rows(opening, rows)
             if not (anchors or held.anchors):
                 return
-            keeps_row = len(self._changes) == 1 and not self._writes
-            counters = predict_counters(self._participants, rows, keeps_row=keeps_row) - held.counters
+            keeps_rows = len(self._changes) <= ROWS_PER_QUERY and self._participants.are_all_active()
+            counters = predict_counters(self._participants, rows, keeps_rows=keeps_rows) - held.counters
             rows = self._lock_anchors(counters, anchors) if anchors or counters else []
             if not rows:
                 return
@@ -319,8 +336,7 @@ class Turn:
         if len(self._changes) != 1 or self._writes:
             return None
         (row,) = self._changes
-        is_active = self._participants.tenants[row] is get_active_tenant(self._using)
-        return row if is_active and not self._is_deleted(row) else None
+        return row if self._participants.are_all_active() and not self._is_deleted(row) else None
 
     def _build_anchor_reads(
         self, rows: list[ConnectedRow]

@@ -15,7 +15,8 @@ from tests.support.plugins.servers import requires
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app import emit, emit_model_events
-from webhooks_app.connect import outbox
+from webhooks_app.connect import outbox, turns
+from webhooks_app.connect.changes import flush
 from webhooks_app.models import OutboxEntry, RowLock
 
 from .configurations import Configuration
@@ -364,7 +365,7 @@ COSTS = {
     "create": (lambda shop: create_order(shop.customers[0]), 4),
     "save": (lambda shop: shop.order.save(), 4),
     "save a line": (lambda shop: shop.line.save(), 5),
-    "change the email": (lambda shop: change(shop.customers[0], email="new"), 11),
+    "change the email": (lambda shop: change(shop.customers[0], email="new"), 10),
 }
 
 
@@ -381,6 +382,68 @@ def test_round_trips(tables, write):
     shop = create_shop()
     function, count = COSTS[write]
     assert count_queries(lambda: function(shop)) == count
+
+
+@pytest.mark.parametrize("order_count", [1, 20])
+def test_counters_on_a_long_path_are_predicted_without_further_queries(tables, order_count):
+    """Each event reads its customer and organization. The locks take no query for each row."""
+    connect(
+        lambda order: order.pk,
+        Order,
+        related=["customer__email"],
+        tenant="customer.organization.region_id",
+        owner=lambda row: ("order", row.pk),
+    )
+    customer = create_shop().customers[1]
+    for _ in range(order_count):
+        create_order(customer)
+    assert count_queries(lambda: change(customer, email="new")) <= 11 + 2 * order_count
+
+
+def test_commit_that_has_started_too_often_says_so_and_waits(schedule, monkeypatch, caplog):
+    monkeypatch.setattr(turns, "MAX_STARTS", 2)
+    schedule.connect(Configuration())
+    shop = create_shop()
+    mover, holder = schedule.begin(2)
+    mover.write(change, shop.customers[1], organization=shop.organizations[2])
+    order = create_order(shop.customers[1])
+    holder.write(change, order, name="held")
+    holder.write(emit, "explicit", {})
+    mover.commit()
+    wait_for(lambda: "has released its locks" in caplog.text)
+    holder.write(transaction.set_rollback, True)
+    holder.commit()
+    schedule.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("statistics", ["none", "current"])
+def test_last_events_and_locks_are_found_by_index_beside_many_others(tables, statistics):
+    Configuration(option="changes").connect()
+    order = create_shop().order
+    run_sql(
+        """
+        INSERT INTO webhooks_app_outboxentry
+            (event_id, type, environment, body, occurred_at, failures, row_key)
+        SELECT 'evt_' || n, 'updated', 'live', '', now(), 0, md5((n / 5000)::text)
+        FROM generate_series(1, 30000) n;
+        INSERT INTO webhooks_app_rowlock SELECT n, 1 FROM generate_series(1, 30000) n
+        """
+    )
+    if statistics == "current":
+        run_sql("ANALYZE webhooks_app_outboxentry, webhooks_app_rowlock")
+    count_reads = """
+        SELECT sum(seq_tup_read + idx_tup_fetch)
+        FROM pg_stat_xact_user_tables
+        WHERE relname IN ('webhooks_app_outboxentry', 'webhooks_app_rowlock')
+    """
+    with transaction.atomic():
+        (before,) = run_sql(count_reads)
+        change(order.customer, email="new")
+        change(order, name="new")
+        flush("default", is_final=True)
+        (after,) = run_sql(count_reads)
+    assert 0 < after - before < 50
 
 
 @pytest.mark.parametrize("option", ["plain", "changes"])

@@ -34,6 +34,8 @@ from .actions.endpoints.trimming import trim_value
 from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
 from .actions.endpoints.update import update_endpoint
 from .actions.jobs import recover as recovery
+from .actions.jobs.backfill import count_backfill as count_existing_rows
+from .actions.jobs.backfill import start_backfill
 from .actions.python_caller import (
     SYSTEM_ACTOR,
     Reference,
@@ -61,6 +63,8 @@ __all__ = [
     "UpdateOptions",
     "ack",
     "aws_trust_policy",
+    "backfill",
+    "count_backfill",
     "create",
     "create_endpoint",
     "create_pull",
@@ -522,6 +526,27 @@ def recover(
 ) -> Job:
     """Start a background job that queues the events which the endpoint missed from `since` to `until`."""
     return recovery.recover(actor, get(endpoint, actor=actor), since=since, until=until)
+
+
+def backfill(
+    endpoint: EndpointRef, event_types: Collection[str] | None = None, *, actor: Actor = SYSTEM_ACTOR
+) -> Job:
+    """Start a background job that sends the existing rows of the models that allow it to the endpoint.
+
+    `event_types` limits it to some of the types that the endpoint subscribes to.
+
+    Raises:
+        Conflict: The endpoint is disabled, or has an unfinished backfill.
+        InvalidRequest: No row is selected. The message says why.
+    """
+    with use_argument_names():
+        return start_backfill(actor, get(endpoint, actor=actor), to_plain_value(event_types))
+
+
+def count_backfill(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> Mapping[str, int]:
+    """Count the rows that `backfill()` would read, by event type. Conditions and filters can exclude some."""
+    with use_argument_names():
+        return count_existing_rows(actor, get(endpoint, actor=actor))
 
 
 def _register(

@@ -56,7 +56,7 @@ FOR_PLATFORM = {"platform": True} if "platform" in inspect.signature(create_endp
 class TicketSerializer(serializers.ModelSerializer):
     class Meta:
         model = Ticket
-        fields = ["id", "email", "author"]
+        fields = ["id", "title", "email", "author"]
         depth = 1
 
 
@@ -237,14 +237,25 @@ class Installation:
         event = {"type": "order.shipped", "data": {"note": values["beta's forged event"]}}
         post_json("events", event, create_key("tenant:beta"))
 
+    def connect_tickets(self, author):
+        """Connect a model that has rows of both tenants, and send acme's to one endpoint."""
+        options = {"backfill": True} if hasattr(endpoints, "backfill") else {}
+        for tenant in ("acme", "beta") if options else ():
+            title = self.values[f"{tenant}'s existing row"]
+            email = self.values["personal field of an existing row"] if tenant == "acme" else ""
+            Ticket.objects.create(tenant=tenant, title=title, email=email, author=author)
+        events = {"created": "ticket.created"}
+        connect_model(Ticket, events=events, serializer=TicketSerializer, tenant="tenant", **options)
+        if options:
+            endpoints.backfill(Endpoint.objects.get(url=f"{self.origin}/header"))
+            inline.run_jobs()
+
     def emit_events(self):
         values = self.values
         event_type("order.paid", personal=["email"])
         event_type("ticket.escalated", schema=TicketSerializer, personal=["email"])
-        connect_model(
-            Ticket, events={"created": "ticket.created"}, serializer=TicketSerializer, tenant="tenant"
-        )
         author = User.objects.create_user("author", password="a password")
+        self.connect_tickets(author)
         values["password hash"] = author.password.rpartition("$")[2]
         order = {
             "note": values["acme's data"],

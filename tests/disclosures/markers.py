@@ -69,6 +69,7 @@ MARKERS = {
     "personal field in JSON text": Marker(set(), _ACME_EVENTS),
     "personal field of a misspelled type": Marker({"acme key"}, _ACME_EVENTS),
     "personal field of a model": Marker({"acme key"}, _ACME_EVENTS),
+    "personal field of an existing row": Marker({"acme key"}, _ACME_EVENTS),
     "password hash": Marker(set()),
     # Another tenant's data.
     "acme's data": Marker(
@@ -78,6 +79,8 @@ MARKERS = {
         {"acme user"}, {*_ACME_ENDPOINTS, "email to acme", "email to ops", "receiver alerts"}
     ),
     "beta's data": Marker({"receiver beta", *BETA}, {*_PLATFORM, "receiver platform"}),
+    "acme's existing row": Marker({"receiver header", "acme user"}, _ACME_EVENTS),
+    "beta's existing row": Marker(set(), {"dump"}),
     "provider's data": Marker({"dump"}, _PLATFORM),
     "beta's forged event": Marker(set()),
 }

@@ -89,6 +89,12 @@ UNMEASURED = {
         "api POST consumer-pull",
         "command webhooks_run",
     ),
+    "Its job is to visit a tenant's rows in the project's tables. It reads only the newest deliveries.": (
+        "admin endpoint_verb backfill",
+        "api * webhook-delivery-*backfill",
+        "job backfill",
+        "portal backfill*",
+    ),
     "Its job is to compare every entry of an outbox with the events.": ("command webhooks_recover_outbox",),
     "It is a client of the REST API's lists, which have workloads.": ("command webhooks_listen",),
     "Its job is to visit all tenants, endpoints, secrets or sequence counters, or those of a file.": (

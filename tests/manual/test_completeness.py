@@ -11,6 +11,7 @@ from tests.support.manual import find_example, read_examples
 PAGES = [
     "howto/batches.md",
     "howto/broadcast.md",
+    "howto/copy.md",
     "howto/dead-letters.md",
     "howto/delay-and-debounce.md",
     "howto/event-types.md",

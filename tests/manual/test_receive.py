@@ -19,7 +19,7 @@ EVENTS = {"created": "comment.created", "updated": "comment.updated", "deleted":
 @pytest.fixture
 def comments(run_example, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
-    return run_example("howto/receive.md", "def store_event(")
+    return run_example("howto/copy.md", "def store_event(")
 
 
 @pytest.fixture

@@ -36,7 +36,8 @@ class Example:
     def create_module(self):
         """Return an empty module for the block. Without a loader, a traceback would cause a warning."""
         name = (self.path or "example").removesuffix(".py").replace("/", ".")
-        return module_from_spec(ModuleSpec(name, SourceFileLoader(name, str(DOCS / self.page))))
+        path = str(DOCS / self.page)
+        return module_from_spec(ModuleSpec(name, SourceFileLoader(name, path), origin=path))
 
     def run(self, namespace):
         """Execute the block in a dictionary. A traceback shows the page and its line numbers."""

@@ -26,6 +26,7 @@ from ..pages import texts
 from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
 from ..pages.forms import ExpireSecretsForm, TimestampField, TrimMixin, add_action_errors
 from ..pages.recovery import build_missed_rows, count_imminent_retries, list_recovery_presets, start_recovery
+from .backfill import BACKFILL
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .customer_names import CustomerNames
 from .pages import Action, NewToken, Preset, render
@@ -236,6 +237,7 @@ ACTIONS = {
         duplicate_advice="The new token is shown only once. If you have not copied it, rotate it again.",
         run=lambda actor, endpoint, values: NewToken(rotate_token(actor, endpoint)),
     ),
+    "backfill": BACKFILL,
     "replay": REPLAY,
     "recover": Action(
         title="Recover events",

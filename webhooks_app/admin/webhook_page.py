@@ -12,6 +12,7 @@ from django.utils.timezone import get_current_timezone_name, localtime
 
 from ..actions.access.actor import Actor, find_missing_permissions, may_read_query_strings
 from ..actions.endpoints.url_verification import is_unverified
+from ..actions.jobs.backfill import list_sources
 from ..core.errors.causes import FixedBy
 from ..core.text.readable import make_readable
 from ..core.text.untrusted import escape_unprintable
@@ -114,6 +115,7 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "undelivered": build_delivery_rows(request, undelivered),
         "recover": display.recover_url(site, endpoint, report.now, offer.since if offer else None),
         "offer": offer,
+        "has_backfill": bool(list_sources(endpoint)),
         "was_disabled": report.account.unqueued.total > 0,
         "may_read_responses": may_read_responses(actor),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),

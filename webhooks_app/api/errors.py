@@ -121,6 +121,9 @@ ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
         "Wait until the receiver recovers. The webhook's health shows the time of the next probe.",
         retryable=True,
     ),
+    "backfill_running": ErrorKind(
+        409, "The webhook has an unfinished backfill", "Wait until that job has finished, or cancel it."
+    ),
     "job_ended": ErrorKind(409, "The job has already finished", "Get the job to see its result."),
     "not_pull_endpoint": ErrorKind(
         409, "The endpoint is not a pull endpoint", "Create an endpoint with `pull: true`."

@@ -36,6 +36,7 @@ REQUESTS: Final[Mapping[str, Any]] = {
     "RotateSecret": {"overlap_hours": 24},
     "Replay": {"since": "2026-09-30T00:00:00Z", "status": "dead"},
     "Recover": {"since": "2026-09-30T00:00:00Z"},
+    "Backfill": {"events": ["order.created"]},
     "BulkRetry": {"status": "dead", "error": "timeout"},
     "ReceiptInput": {
         "scheme": SCHEME,

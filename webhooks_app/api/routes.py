@@ -39,6 +39,8 @@ ROUTES_BY_NAME: Final = {
     "webhook-delivery-export-attempts": "v1/webhooks/<str:id>/attempts/export",
     "webhook-delivery-missed": "v1/webhooks/<str:id>/missed",
     "webhook-delivery-recover": "v1/webhooks/<str:id>/recover",
+    "webhook-delivery-backfill": "v1/webhooks/<str:id>/backfill",
+    "webhook-delivery-count-backfill": "v1/webhooks/<str:id>/backfill/count",
     "consumer-pull": "v1/webhooks/<str:id>/pull",
     "consumer-ack": "v1/webhooks/<str:id>/ack",
     "consumer-nack": "v1/webhooks/<str:id>/nack",

@@ -54,7 +54,7 @@ def predict_counters(
             stored: list[Model] = []
             with (
                 participants.activate(part[0]),
-                read_ahead(binding.model, pks, using, joins=_list_joins(binding)),
+                read_ahead(binding.model, pks, using, joins=list_joins(binding)),
             ):
                 for row in part:
                     changes = participants.changes[row]
@@ -66,7 +66,7 @@ def predict_counters(
 
 
 @cache
-def _list_joins(binding: Binding) -> list[str]:
+def list_joins(binding: Binding) -> list[str]:
     """Return the foreign keys on the paths of `tenant` and `owner`, as lookups for `select_related()`."""
     joins = []
     for path in (binding.declared.get("tenant"), binding.declared.get("owner")):

@@ -34,6 +34,7 @@ _RESERVED_HEADERS: Final = header_names.TRANSPORT_HEADERS | {
     header_names.ATTEMPT,
     header_names.EVENT_TYPE,
     header_names.REPLAY_OF,
+    header_names.BACKFILL,
 }
 _log_limiter = LogLimiter()
 

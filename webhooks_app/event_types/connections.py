@@ -19,6 +19,10 @@ class Connection(Protocol):
     def schema_class(self) -> Any:
         """The DRF serializer or pydantic model that builds the data, or None for a function."""
 
+    @property
+    def backfill(self) -> Any:
+        """The `pipeline.emitting.backfills.Source` of the existing rows, or None if they are never sent."""
+
     def list_password_paths(self, source: Any = None) -> frozenset[str]:
         """Return the paths that the events omit, according to the serializer and a schema's `source`."""
 

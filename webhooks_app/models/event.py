@@ -64,6 +64,8 @@ class Event(models.Model):
     body_bytes = models.IntegerField(null=True)
     # The endpoint that an operational event is about.
     about_endpoint_id = models.BigIntegerField(null=True, help_text="Never delivered to this endpoint.")
+    # The endpoint whose backfill has created the event. No other endpoint can receive it.
+    backfill_endpoint_id = models.BigIntegerField(null=True)
     replay_of = models.BigIntegerField(
         null=True,
         help_text="The primary key of the original event, if this is a replay with a new ID.",

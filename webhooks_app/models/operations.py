@@ -22,6 +22,7 @@ class Job(TolerantJsonModel):
         BROADCAST = "broadcast"
         WITHDRAW = "withdraw"
         RECOVER_ALL = "recover_all"
+        BACKFILL = "backfill"
 
     class State(models.TextChoices):
         QUEUED = "queued"
@@ -41,7 +42,8 @@ class Job(TolerantJsonModel):
     partner_id = models.CharField(max_length=128, null=True)
     environment = models.CharField(max_length=8, null=True)
     params = models.JSONField(default=dict)
-    # The end of a broadcast's envelope, with its data. It is removed when the job can no longer run.
+    # The end of a broadcast's envelope, with its data, or the keys of a backfill's next rows. It is removed
+    # when the job can no longer run.
     payload = models.BinaryField(null=True)
     actor_kind = models.CharField(max_length=32)
     actor_id = models.CharField(max_length=150)
@@ -53,6 +55,8 @@ class Job(TolerantJsonModel):
     skipped = models.PositiveIntegerField(default=0)
     # How many of the skipped rows debouncing discarded.
     superseded = models.IntegerField(default=0, db_default=0)
+    # How many of the skipped rows of a backfill could not be serialized.
+    failed = models.IntegerField(default=0, db_default=0)
     cursor = models.BigIntegerField(default=0)
     error = models.CharField(max_length=200, default="")
     claimed_until = models.DateTimeField(null=True, help_text="When the current worker's claim expires.")

@@ -18,6 +18,7 @@ from ..core.schemas.generators import adapt_to_generators, add_discriminators
 from ..core.schemas.refs import Schema, embed, refer_to_component, unique_name
 from ..event_types.published import PublishedType
 from .event_schemas import (
+    BACKFILL_SCHEMA,
     REPLAY_COMPONENT,
     build_envelope_schema,
     build_operation,
@@ -168,5 +169,5 @@ def _build_cloud_event_schema(event_type: PublishedType, data: Schema) -> Schema
         "time": {"type": "string", "format": "date-time"},
         "data": data,
     }
-    optional = dict.fromkeys(_OPTIONAL_ATTRIBUTES, _STRING)
+    optional = {**dict.fromkeys(_OPTIONAL_ATTRIBUTES, _STRING), "backfill": BACKFILL_SCHEMA}
     return {"type": "object", "required": list(required), "properties": required | optional}

@@ -30,6 +30,10 @@ _SEQUENCE_ID: Final = {
     "type": "string",
     "description": "Present if `sequence` is not null. Compare numbers only if this ID is the same.",
 }
+BACKFILL_SCHEMA: Final = {
+    "type": "boolean",
+    "description": "Present and true if a backfill has sent the event for an object that already existed.",
+}
 _REPLAY_NAME: Final = "EnvelopeReplay"
 REPLAY_COMPONENT: Final = {
     _REPLAY_NAME: {
@@ -101,7 +105,11 @@ def build_envelope_schema(event_type: PublishedType, data: Schema) -> dict[str, 
         "sequence": {"type": ["integer", "null"], "format": "int64"},
         "data": data,
     }
-    optional = {"sequence_id": _SEQUENCE_ID, "replay": refer_to_component(_REPLAY_NAME)}
+    optional = {
+        "sequence_id": _SEQUENCE_ID,
+        "backfill": BACKFILL_SCHEMA,
+        "replay": refer_to_component(_REPLAY_NAME),
+    }
     return {"type": "object", "required": list(required), "properties": required | optional}
 
 

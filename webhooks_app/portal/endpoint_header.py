@@ -7,6 +7,7 @@ from django.utils import timezone
 from ..actions.access.actor import Actor
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.endpoints.url_verification import is_unverified
+from ..actions.jobs.backfill import list_sources
 from ..destinations.kinds import is_signed
 from ..models import Endpoint
 from ..ops.undelivered.account import Account, Ledger
@@ -31,5 +32,6 @@ def build_header_context(account: Account, tab: str) -> dict[str, Any]:
         **get_page_status(account)._asdict(),
         "needs_test": is_unverified(account.endpoint.state),
         "is_unsigned": not is_signed(account.endpoint.url, account.endpoint.format),
+        "has_backfill": bool(list_sources(account.endpoint)),
         "tab": tab,
     }

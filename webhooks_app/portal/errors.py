@@ -16,6 +16,7 @@ from ..pages.texts import translated
 _NOT_FOUND: Final = (_("This item does not exist or has been deleted."), "")
 # The message and suggested fix for each error code.
 ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
+    "backfill_running": (_("This endpoint already has a backfill."), _("Reload the page.")),
     "breaker_open": (
         _("Deliveries are on hold after repeated failures."),
         _("They are retried automatically. Try again once the endpoint has recovered."),

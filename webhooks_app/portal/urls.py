@@ -1,7 +1,18 @@
 """The portal's URLconf. Use `path("webhooks/portal/", include("webhooks_app.portal.urls"))`."""
 
 from ..conf.routing import route
-from . import consumer, deliveries, event_types, guide, links, onboarding, recovery, replay, webhooks
+from . import (
+    backfill,
+    consumer,
+    deliveries,
+    event_types,
+    guide,
+    links,
+    onboarding,
+    recovery,
+    replay,
+    webhooks,
+)
 
 __all__ = ["app_name", "urlpatterns"]
 
@@ -21,12 +32,14 @@ urlpatterns = [
     route("enter/<str:token>/", links.use_link, name="enter"),
     route("tests/<str:id>/", onboarding.show_test_result, name="tested"),
     route("recoveries/<str:id>/", recovery.progress, name="recovery"),
+    route("backfills/<str:id>/", backfill.progress, name="backfill_progress"),
     route("<str:id>/", webhooks.detail, name="webhook"),
     route("<str:id>/settings/", webhooks.settings, name="settings"),
     route("<str:id>/secret/", onboarding.rotate_endpoint_secret, name="secret"),
     route("<str:id>/secret/expire/", onboarding.expire_old_secret, name="expire_secret"),
     route("<str:id>/consumer/", consumer.show_consumer, name="consumer"),
     route("<str:id>/recover/", recovery.recover_events, name="recover"),
+    route("<str:id>/backfill/", backfill.backfill_endpoint, name="backfill"),
     route("<str:id>/replay/", replay.replay_period, name="replay"),
     route("<str:id>/missed/", recovery.missed_events, name="missed"),
     route("<str:id>/<slug:verb>/", webhooks.run_action, name="act"),

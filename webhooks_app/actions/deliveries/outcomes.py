@@ -42,9 +42,9 @@ def list_outcomes(
 ) -> OutcomePage:
     """Return the outcome of each event at each of the actor's endpoints whose scope covers it.
 
-    A test event and a replay's copy are created for one endpoint, so only their deliveries are listed. An
-    operator also sees the deliveries to deleted endpoints, as in the admin. The number of queries depends on
-    neither the number of endpoints nor, up to 100, the number of events.
+    A test event, a replay's copy and a backfill's event are created for one endpoint, so only their
+    deliveries are listed. An operator also sees the deliveries to deleted endpoints, as in the admin. The
+    number of queries depends on neither the number of endpoints nor, up to 100, the number of events.
 
     Args:
         events: Stored events, or unsaved ones from `outbox_events`.
@@ -111,7 +111,9 @@ def _select_endpoints(actor: Actor, events: Sequence[Event], deliveries: QuerySe
 
 def is_fanned_out(event: Event) -> bool:
     """Return whether the event is for all of its subscribers, instead of one endpoint."""
-    return event.replay_of is None and event.type not in NEVER_FANNED_OUT
+    return (
+        event.replay_of is None and event.backfill_endpoint_id is None and event.type not in NEVER_FANNED_OUT
+    )
 
 
 def _is_addressed(event: Event, endpoint: Endpoint) -> bool:

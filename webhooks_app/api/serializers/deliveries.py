@@ -10,7 +10,7 @@ from ...actions.deliveries.replay import SKIP_REASONS
 from ...actions.deliveries.replay_selection import MAX_IDS, NEW, SAME, STATUSES
 from ...actions.endpoints.fields import MAX_ID_LENGTH
 from ...actions.jobs.bulk_retry import STATUSES as RETRYABLE_STATUSES
-from ...core.matching.subscriptions import MAX_PATTERN_LENGTH
+from ...core.matching.subscriptions import MAX_PATTERN_LENGTH, MAX_PATTERNS
 from ...core.states import ERRORS, UNDELIVERED_STATES, State
 from ...core.text.charsets import convert_to_utf8
 from ...core.text.export_formats import CSV, MEDIA_TYPES
@@ -271,6 +271,35 @@ class Recover(StrictSerializer):
     until = Timestamp(help_text="Recover events that were emitted before this time. Default: now.")
 
 
+class Backfill(StrictSerializer):
+    """The existing objects to send."""
+
+    required_fields = ()
+    events = Array(
+        child=Text(max_length=MAX_PATTERN_LENGTH),
+        max_length=MAX_PATTERNS,
+        example='["order.created"]',
+        help_text="Event types or patterns. Default: all that the webhook subscribes to.",
+    )
+
+
+class BackfillCount(serializers.Serializer):
+    """The existing objects of one event type."""
+
+    type = serializers.CharField()
+    count = serializers.IntegerField(
+        help_text="The number of objects. Those that are not published, or that the webhook's filters "
+        "reject, are counted but not sent."
+    )
+    is_lower_bound = serializers.BooleanField(help_text="Whether there are too many to count them all.")
+
+
+class BackfillCounts(serializers.Serializer):
+    """What a backfill would send."""
+
+    data = BackfillCount(many=True)
+
+
 class BulkRetry(StrictSerializer):
     """Filters that select the deliveries to retry. All are optional."""
 
@@ -376,6 +405,10 @@ class Job(serializers.Serializer):
     )
     superseded = serializers.IntegerField(
         help_text="How many of the skipped events were discarded by debouncing."
+    )
+    failed = serializers.IntegerField(
+        help_text="How many of the objects that a backfill has skipped could not be prepared, because of "
+        "an error on the sender's side."
     )
     remaining = serializers.SerializerMethodField(
         help_text="The number of items that the job has not reached. A canceled or failed job leaves them "

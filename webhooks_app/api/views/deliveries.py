@@ -36,9 +36,11 @@ from ...actions.deliveries.listing import DeliverySelection
 from ...actions.deliveries.missed import list_missed_events
 from ...actions.deliveries.replay_selection import STATUSES
 from ...actions.deliveries.search import find_exact_matches, readable_events
+from ...actions.jobs.backfill import count_backfill, start_backfill
 from ...actions.jobs.bulk_retry import bulk_retry
 from ...actions.jobs.job import cancel_job
 from ...actions.jobs.recover import recover
+from ...core.counts import LowerBound
 from ...core.states import UNDELIVERED_STATES
 from ...db.keyset import Key, ScanLimiter, find_previous_key, limit_scan_per_owner, skip_other_periods
 from ...models import Attempt, Endpoint, Event, Job
@@ -274,6 +276,44 @@ class WebhookDeliveryViewSet(ApiViewSet):
         """
         endpoint = get_endpoint(self.actor, id)
         return self.respond(recover(self.actor, endpoint, **self.validated_data()))
+
+    @Operation(
+        "backfillWebhook",
+        permission=WEBHOOKS_REPLAY,
+        request=serializers.Backfill,
+        response=serializers.Job,
+        status=202,
+        errors=("webhook_not_found", "webhook_disabled", "backfill_running"),
+        is_expensive=True,
+    )
+    @action(detail=True, methods=["post"])
+    def backfill(self, request: Request, id: str) -> Response:
+        """Send existing data.
+
+        Starts a job that sends each existing object to this webhook, as an event with `"backfill": true`.
+        New events take precedence. If the request selects nothing, the error says why.
+        """
+        return self.respond(start_backfill(self.actor, get_endpoint(self.actor, id), **self.validated_data()))
+
+    @Operation(
+        "countWebhookBackfill",
+        permission=WEBHOOKS_REPLAY,
+        response=serializers.BackfillCounts,
+        errors=("webhook_not_found",),
+        is_expensive=True,
+    )
+    @action(detail=True)
+    def count_backfill(self, request: Request, id: str) -> Response:
+        """Count existing data.
+
+        Lists the event types that a backfill can send to this webhook, with their numbers of objects.
+        """
+        counts = count_backfill(self.actor, get_endpoint(self.actor, id))
+        rows = [
+            {"type": name, "count": count, "is_lower_bound": isinstance(count, LowerBound)}
+            for name, count in counts.items()
+        ]
+        return self.respond({"data": rows})
 
 
 @extend_schema(tags=["Deliveries"])

@@ -70,8 +70,11 @@ class EventViewSet(ApiViewSet):
         self.paginator.scan_limiter = _limit_event_scan(scanned_rows, columns, self.filters)
         filters = dict(self.filters)
         of_kind = match_owner_kind(filters.pop("owner_kind", None))
-        # Exclude the copies that replays create.
-        rows = visible_events(self.actor).filter(of_kind, replay_of__isnull=True, **filters).defer("body")
+        # Exclude the events that replays and backfills create for one endpoint.
+        rows = visible_events(self.actor).filter(
+            of_kind, replay_of=None, backfill_endpoint_id=None, **filters
+        )
+        rows = rows.defer("body")
         if indexed_filters := {
             name: self.filters[name] for name in ("subject", "owner_id") if name in self.filters
         }:

@@ -1,7 +1,7 @@
 """Serialize the envelope, which is the JSON object that wraps an event's data with its metadata.
 
-The fields always have the same order: `{id, type, api_version, occurred_at, …, sequence, data}`. The field
-`sequence_id` is not stored. See `sequence_ids`.
+The fields always have the same order: `{id, type, api_version, occurred_at, …, sequence, data}`. The fields
+`backfill` and `sequence_id` are not stored, but added when the event is read. See `sequence_ids`.
 """
 
 from datetime import UTC, datetime
@@ -13,6 +13,7 @@ __all__ = [
     "MAX_DEPTH",
     "SEQUENCE_DIGITS",
     "PayloadError",
+    "add_backfill_mark",
     "build_parts",
     "build_replay_envelope",
     "encode",
@@ -98,6 +99,11 @@ def max_input_bytes(max_body_bytes: int) -> int:
 def replace_id(body: bytes, old_id: str, new_id: str) -> bytes:
     """Return the envelope with its ID replaced and all other bytes unchanged."""
     return body.replace(b'{"id":"%b"' % old_id.encode(), b'{"id":"%b"' % new_id.encode(), 1)
+
+
+def add_backfill_mark(body: bytes) -> bytes:
+    """Return the envelope with the field `backfill` before `data`. All other bytes are unchanged."""
+    return body.replace(b',"data":', b',"backfill":true,"data":', 1)
 
 
 def build_replay_envelope(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes | None:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from ..http.headers import REPLAY_OF
+from ..http.headers import BACKFILL, REPLAY_OF
 from . import a2a, chat, cloudevents, django_webhook, mcp, plain
 from .base import BodyFormat, Content, Event, FormatOptions, FunctionFormat
 
@@ -32,6 +32,8 @@ FORMATS: Final[Mapping[str, BodyFormat]] = {
         *chat.CHAT_FORMATS.values(),
     )
 }
+# The other formats have no place for the mark of a backfill, so it is sent as a header.
+_MARKING_BACKFILLS: Final = frozenset({"envelope", "cloudevents", "cloudevents-binary"})
 # The default options, which select the `envelope` format.
 ENVELOPE: Final = FormatOptions()
 
@@ -44,6 +46,8 @@ def render(event: Event, options: FormatOptions, body_format: BodyFormat | None 
     """
     body_format = body_format or FORMATS[options.format]
     content = body_format.render(event, options)
+    if options.format not in _MARKING_BACKFILLS and event.is_backfill:
+        content = replace(content, headers=(*content.headers, (BACKFILL, "true")))
     if not body_format.marks_replays and (original_id := event.original_id):
         return replace(content, headers=(*content.headers, (REPLAY_OF, original_id)))
     return content

@@ -15,12 +15,12 @@ from ..text.texts import MaybeLazy
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
 # Matches the fields before `data` in an envelope as `core.events.envelope` writes it. This is four times as
-# fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON), sequence number
-# and sequence ID. See `core.events.sequence_ids` for the last.
+# fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON), sequence number,
+# sequence ID (see `core.events.sequence_ids`) and the mark of a backfill.
 _HEAD: Final = re.compile(
     rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
     rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),'
-    rb'(?:"sequence_id":"(\w+)",)?"data":' % ((_JSON_STRING,) * 3),
+    rb'(?:"sequence_id":"(\w+)",)?("backfill":true,)?"data":' % ((_JSON_STRING,) * 3),
     re.DOTALL,
 )
 
@@ -108,7 +108,7 @@ class Event:
     @property
     def labels(self) -> tuple[str, str, str, str | None]:
         """The event's ID, type, occurrence time and sequence number."""
-        id, event_type, occurred_at, _, sequence, _ = self._head.groups()
+        id, event_type, occurred_at, _, sequence, _, _ = self._head.groups()
         return (
             id.decode(),
             event_type.decode(),
@@ -136,6 +136,11 @@ class Event:
         """The ID of the sequence that the event's number belongs to."""
         sequence_id = self._head[6]
         return None if sequence_id is None else sequence_id.decode()
+
+    @property
+    def is_backfill(self) -> bool:
+        """Whether the event reports an existing row instead of a change."""
+        return self._head[7] is not None
 
     @property
     def tenant_id(self) -> str | None:

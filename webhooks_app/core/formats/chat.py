@@ -150,7 +150,8 @@ def _take_fitting_lines(lines: Iterable[str], limit: int, measure: Callable[[str
 
 def _build_footer(event: Event) -> str:
     replay = f" · replay of {event.original_id}" if event.replay else ""
-    return f"{event.occurred_at} · {event.id}{replay}"
+    backfill = " · backfill" if event.is_backfill else ""
+    return f"{event.occurred_at} · {event.id}{backfill}{replay}"
 
 
 def _count_utf16(text: str) -> int:

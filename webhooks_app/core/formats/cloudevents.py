@@ -86,6 +86,8 @@ def _build_attributes(event: Event, options: FormatOptions, metadata: Attributes
         attributes["traceparent"] = event.traceparent
     if metadata:
         attributes |= {name: value for name, value in metadata.items() if "_" not in name}
+    if event.is_backfill:
+        attributes["backfill"] = True
     if original_id := event.original_id:
         # An event from a topic can have its producer's ID in `metadata`. A replay must use its own new ID
         # instead, or the receiver would discard the replay as a duplicate.

@@ -16,6 +16,7 @@ ENDPOINT_ID: Final = "webhook-endpoint-id"
 ATTEMPT: Final = "webhook-attempt"
 EVENT_TYPE: Final = "webhook-event-type"
 REPLAY_OF: Final = "webhook-replay-of"
+BACKFILL: Final = "webhook-backfill"
 TEST: Final = "webhook-test"
 # CloudEvents, "HTTP 1.1 Web Hooks for Event Delivery", section 4.1.2.
 ORIGIN: Final = "WebHook-Request-Origin"

@@ -99,6 +99,8 @@ class EventAttributes:
         about_endpoint_id: The ``Subscription.endpoint_id`` that an operational event concerns. That
             endpoint never receives the event.
         notify_tenant: Whether the tenant's other endpoints receive the operational event.
+        backfill_endpoint_id: The ``Subscription.endpoint_id`` whose backfill has created the event. Only
+            that endpoint receives it.
     """
 
     type: str
@@ -109,6 +111,7 @@ class EventAttributes:
     about_endpoint_id: str = ""
     notify_tenant: bool = False
     channels: tuple[str, ...] = ()
+    backfill_endpoint_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +161,7 @@ def is_subscribed(subscription: Subscription, event: EventAttributes) -> bool:
         and (subscription.channels is None or not subscription.channels.isdisjoint(event.channels))
         and _is_in_scope(subscription, event)
         and event.type not in NEVER_FANNED_OUT
+        and event.backfill_endpoint_id in ("", subscription.endpoint_id)
         and (event.type not in OPERATIONAL_TYPES or _receives_operational_event(subscription, event))
     )
 

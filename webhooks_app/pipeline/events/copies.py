@@ -26,6 +26,7 @@ _COPIED_FIELDS = (
     "expires_at",
     "deliver_at",
     "about_endpoint_id",
+    "backfill_endpoint_id",
     "body_bytes",
 )
 

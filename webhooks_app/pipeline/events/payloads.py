@@ -8,7 +8,7 @@ from django.db import DatabaseError, InterfaceError, connections
 from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.compression import UndecodableError, decode_body
-from ...core.events.envelope import build_replay_envelope
+from ...core.events.envelope import add_backfill_mark, build_replay_envelope
 from ...core.events.sequence_ids import NumberedEvent, add_sequence_id, add_subject_sequence_id
 from ...db.batching import Result
 from ...db.rejected_writes import is_read_only
@@ -53,6 +53,7 @@ _READ_PAYLOADS = f"""
         e.sequence,
         e.owner_kind,
         e.owner_id,
+        e.backfill_endpoint_id IS NOT NULL AND e.replay_of IS NULL AS needs_backfill_mark,
         {KEY_COLUMNS_SQL}
     FROM webhooks_app_event e
     LEFT JOIN webhooks_app_outboxentry o
@@ -86,6 +87,7 @@ class _PayloadRow(NamedTuple):
     sequence: int | None
     owner_kind: str | None
     owner_id: str | None
+    needs_backfill_mark: bool
     first_key_half: int | None
     second_key_half: int | None
 
@@ -114,7 +116,7 @@ def read_payloads(
 ) -> dict[int, Payload]:
     """Return the payloads by event primary key, with one query plus one for each other outbox database.
 
-    A numbered event's `body` includes its sequence ID, which is not stored.
+    `body` includes the fields that are not stored: a sequence ID, or the mark of a backfill.
 
     `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
     a backup and the entry's primary key now belongs to another event. Check `is_undecodable` before you read
@@ -231,6 +233,8 @@ def _build_payload(
         if body and (event := row.get_numbered_event()):
             body = add_sequence_id(sequence_key, event, body)
             attributes = add_subject_sequence_id(sequence_key, event, attributes)
+        elif body and row.needs_backfill_mark:
+            body = add_backfill_mark(body)
     return Payload(
         row.public_id,
         row.type,

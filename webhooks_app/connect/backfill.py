@@ -1,0 +1,262 @@
+"""Select and serialize the existing rows of a connected model, for `actions.jobs.backfill`.
+
+A backfill takes no lock. Instead, its events are dated before every change that their data lacks, so a
+receiver that applies the later event never prefers them to such a change.
+"""
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from functools import cached_property, partial
+from typing import Any, Final
+
+from django.core.exceptions import FieldDoesNotExist, ValidationError
+from django.db import Error, connections, router, transaction
+from django.db.models import F, Model, QuerySet
+from django.utils import timezone
+
+from ..actions.access.quotas import SEARCH_TIMEOUT_SECONDS
+from ..conf import InvalidSetting, current
+from ..core.counts import LowerBound
+from ..db.drivers import execute_directly
+from ..db.routers import read_from
+from ..db.transactions import StatementTimeout, is_transient_error, statement_timeout
+from ..exceptions import ConfigurationError
+from ..pipeline.emitting.backfills import Audience, ReadRows, RowEvent, RowKey
+from ..pipeline.emitting.emit import build_attributes, serialize
+from ..pipeline.emitting.validation import clean_tenant
+from ..runtime.ids import new_id
+from .attributes import NO_ATTRIBUTES
+from .bindings import CREATED, UPDATED, Binding, registry
+from .contexts import capture_variables, run_with_variables
+from .counters import list_joins
+from .instances import build_key_filters, load_row, read_ahead, set_loaded_rows_aside
+from .recipients import keep_recipients, list_ambient_arguments, read_without_row
+from .snapshots import Occasion, suppress_serializer_errors, take_snapshot
+
+type RowSelector = Callable[[str], QuerySet[Any] | AbstractContextManager[QuerySet[Any]]]
+
+# How far the clocks of the project's servers can differ.
+CLOCK_MARGIN: Final = timedelta(minutes=1)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+# A batch ends after the row that exceeds one of these.
+MAX_BATCH_SECONDS: Final = 2.0
+MAX_BATCH_BYTES: Final = 4 * 1024**2
+# The start of another role's transaction can be hidden. Autovacuum has no role.
+_FIND_OLDEST_WRITER: Final = """
+    SELECT min(COALESCE(xact_start, 'epoch'))
+    FROM pg_stat_activity
+    WHERE datname = current_database() AND backend_xid IS NOT NULL AND usesysid IS NOT NULL
+"""
+
+
+class ModelSource:
+    """The `Source` of a connected model. Without `select`, the path of `tenant` selects the rows."""
+
+    def __init__(
+        self,
+        model: type[Model],
+        events: Mapping[str, str],
+        arguments: Mapping[str, Any],
+        select: RowSelector | None,
+    ) -> None:
+        self.label = model._meta.label
+        self.event_type = events.get(CREATED) or events.get(UPDATED) or ""
+        self.live_types = list(events.values())
+        self._model = model
+        self._select = select
+        self._columns = {name: _find_column(model, arguments.get(name)) for name in ("tenant", "environment")}
+        if not self.event_type:
+            raise ConfigurationError(f'A backfill of {model.__name__} needs a "created" or "updated" event.')
+        if select is not None and "tenant" not in arguments:
+            raise ConfigurationError(f"{model.__name__} has no tenant, so its backfill can only be True.")
+        if select is None and "tenant" in arguments and self._columns["tenant"] is None:
+            raise ConfigurationError(
+                f"The tenant of {model.__name__} is not a path to a column, so backfill must be a function "
+                "that takes a tenant's ID and returns a queryset of its rows."
+            )
+
+    @cached_property
+    def _binding(self) -> Binding:
+        """The binding, without the options that compare states or look for subscribers."""
+        return replace(registry[self._model], only_if_changed=False, skip_unsubscribed=False)
+
+    def serves(self, audience: Audience) -> bool:
+        """Return whether the audience's rows can be selected, and can exist."""
+        if audience.environment != "live" and "environment" not in self._binding.getters:
+            return False
+        return self._select is None if audience.tenant_id is None else self._binding.has_tenant
+
+    def count(self, audience: Audience, limit: int) -> int:
+        """Count the rows, including those that fail the condition. The result can be a `LowerBound`."""
+        try:
+            with self._open(audience) as rows, statement_timeout(rows.db, SEARCH_TIMEOUT_SECONDS):
+                count = rows.order_by().values("pk")[: limit + 1].count()
+        except StatementTimeout:
+            return LowerBound(0)
+        return LowerBound(limit) if count > limit else count
+
+    def list_keys(self, audience: Audience, after: RowKey | None, limit: int) -> list[RowKey]:
+        """Return the next keys, in order."""
+        names = [key.attname for key in self._model._meta.pk_fields]
+        # PostgreSQL has no index with this order, so it cannot scan other tenants' rows by primary key.
+        order = [F(name).asc(nulls_first=True if audience.tenant_id else None) for name in names]
+        with self._open(audience) as rows:
+            following = rows.filter(pk__gt=self._parse_key(after)) if after else rows
+            keys = dict.fromkeys(following.order_by(*order).values_list(*names)[:limit])
+        return [list(map(str, key)) for key in keys]
+
+    def read(self, audience: Audience, keys: Sequence[RowKey]) -> ReadRows:
+        """Serialize at least the first of these rows, and as many more as fit into a batch."""
+        result = ReadRows()
+        with self._open(audience) as rows:
+            using = rows.db
+            read_rows = partial(self._read_rows, rows, audience, list(map(self._parse_key, keys)), result)
+            occurred_at = _EPOCH if "occurred_at" in self._binding.getters else _find_safe_time(using)
+            try:
+                with _open_snapshot(using), set_loaded_rows_aside(using):
+                    variables = {**capture_variables(), **self._keep_tenant(audience)}
+                    run_with_variables(variables, partial(read_rows, occurred_at=occurred_at))
+            except Error as error:
+                # A serializer's failed query ends the transaction, and therefore the batch.
+                if error not in result.errors.values() or is_transient_error(using, error):
+                    raise
+        return result
+
+    @contextmanager
+    def _open(self, audience: Audience) -> Iterator[QuerySet[Any]]:
+        """Yield the audience's rows. They are not read from a replica, which can lack recent changes."""
+        using = router.db_for_write(self._model)
+        with read_from(using), ExitStack() as stack:
+            if self._select is None or audience.tenant_id is None:
+                rows = self._filter(self._binding.select_rows(using), "tenant", audience.tenant_id)
+            elif isinstance(selected := self._select(audience.tenant_id), AbstractContextManager):
+                rows = stack.enter_context(selected)
+            else:
+                rows = selected
+            if not (isinstance(rows, QuerySet) and issubclass(rows.model, self._model)):
+                raise ConfigurationError(f"The backfill function of {self.label} must return its queryset.")
+            if not self._binding.include_children:
+                links = [link for link in self._model._meta.related_objects if link.parent_link]
+                rows = rows.filter(**{f"{link.name}__isnull": True for link in links})
+            yield self._filter(rows, "environment", audience.environment).using(rows.db)
+
+    def _filter(self, rows: QuerySet[Any], argument: str, text: str | None) -> QuerySet[Any]:
+        """Select the rows whose argument is spelled exactly as `text`, if it is a column."""
+        if text is None or (column := self._columns[argument]) is None:
+            return rows
+        lookup, field = column
+        with suppress(ValidationError):
+            if clean_tenant(value := field.to_python(text)) == text:
+                return rows.filter(**{lookup: value})
+        return rows.none()
+
+    def _parse_key(self, key: RowKey) -> Any:
+        fields = self._model._meta.pk_fields
+        values = tuple(field.to_python(text) for field, text in zip(fields, key, strict=True))
+        return values if self._model._meta.is_composite_pk else values[0]
+
+    def _keep_tenant(self, audience: Audience) -> Mapping[Any, Any]:
+        """Supply the tenant if its function reads a request's state, which a worker lacks."""
+        if "tenant" not in list_ambient_arguments(self._binding):
+            return {}
+        with suppress_serializer_errors():
+            if read_without_row(self._binding, "tenant") != {"tenant": None}:
+                return {}
+        return keep_recipients(self._binding, {"tenant": audience.tenant_id})
+
+    def _read_rows(
+        self,
+        rows: QuerySet[Any],
+        audience: Audience,
+        pks: list[Any],
+        result: ReadRows,
+        *,
+        occurred_at: datetime,
+    ) -> None:
+        model = self._model
+        deadline = time.monotonic() + MAX_BATCH_SECONDS
+        size = 0
+        filters = build_key_filters(model, pks, rows.db)
+        selected = {pk for keys in filters for pk in rows.filter(keys).values_list("pk", flat=True)}
+        with read_ahead(model, selected, rows.db, joins=list_joins(registry[model])):
+            for pk in pks:
+                result.count += 1
+                try:
+                    if pk in selected and (event := self._serialize(pk, rows.db, audience, occurred_at)):
+                        result.events.append(event)
+                        size += sum(map(len, event.parts))
+                except InvalidSetting:
+                    raise
+                except Exception as error:  # One row must not stop the others.
+                    result.errors[str(pk)] = error
+                    if isinstance(error, Error):
+                        raise
+                if size > MAX_BATCH_BYTES or time.monotonic() > deadline:
+                    return
+
+    def _serialize(self, pk: Any, using: str, audience: Audience, occurred_at: datetime) -> RowEvent | None:
+        row = load_row(self._model, pk, using)
+        draft = row and (
+            take_snapshot(
+                self._binding,
+                row,
+                using,
+                [self.event_type],
+                attributes=NO_ATTRIBUTES,
+                occasion=Occasion.OTHER,
+            ).draft
+        )
+        if draft is None:
+            return None
+        if audience.tenant_id not in (None, draft.tenant_id):
+            raise ConfigurationError(
+                f"The backfill selected the row for the tenant {audience.tenant_id!r}, but its tenant is "
+                f"{draft.tenant_id!r}."
+            )
+        draft.original_time = occurred_at
+        event_id = new_id("evt")
+        event = RowEvent(event_id, draft, serialize(event_id, draft, current()), build_attributes(draft))
+        draft.data = None  # It can refer to the row, and to all that its serializer has loaded.
+        return event
+
+
+def _find_column(model: Any, path: object) -> tuple[str, Any] | None:
+    """Return the lookup and the field that give the value of an attribute path, if there are any."""
+    if not isinstance(path, str):
+        return None
+    names = path.split(".")
+    for name in names:
+        try:
+            field = model and (model._meta.pk if name == "pk" else model._meta.get_field(name))
+        except FieldDoesNotExist:
+            return None
+        if field is None or field.many_to_many or field.one_to_many:
+            return None
+        model = field.related_model if name == field.name else None
+    if model is not None:  # An instance stands for its primary key.
+        return "__".join([*names, "pk"]), model._meta.pk
+    return ("__".join(names), field) if field.concrete else None
+
+
+def _find_safe_time(using: str) -> datetime:
+    """Return a time that precedes the events of all transactions which have not committed yet."""
+    times = [timezone.now()]
+    if connections[using].vendor == "postgresql":
+        with connections[using].cursor() as cursor:
+            cursor.execute(_FIND_OLDEST_WRITER)
+            times += filter(None, cursor.fetchone())
+    return max(_EPOCH, min(times) - CLOCK_MARGIN)
+
+
+@contextmanager
+def _open_snapshot(using: str) -> Iterator[None]:
+    """Read all tables as of one moment, so that a row that moves cannot show its next tenant's data."""
+    connection = connections[using]
+    can_choose_level = connection.vendor != "sqlite" and connection.get_autocommit()
+    with transaction.atomic(using=using):
+        if can_choose_level:
+            execute_directly(connection, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        yield

@@ -17,7 +17,6 @@ from django.db import Error, connections, router, transaction
 from django.db.models import F, Model, QuerySet
 from django.utils import timezone
 
-from ..actions.access.quotas import SEARCH_TIMEOUT_SECONDS
 from ..conf import InvalidSetting, current
 from ..core.counts import LowerBound
 from ..db.drivers import execute_directly
@@ -89,10 +88,10 @@ class ModelSource:
             return False
         return self._select is None if audience.tenant_id is None else self._binding.has_tenant
 
-    def count(self, audience: Audience, limit: int) -> int:
-        """Count the rows, including those that fail the condition. The result can be a `LowerBound`."""
+    def count(self, audience: Audience, limit: int, seconds: float) -> int:
+        """Count the rows, even those that fail the condition. At either limit, return a `LowerBound`."""
         try:
-            with self._open(audience) as rows, statement_timeout(rows.db, SEARCH_TIMEOUT_SECONDS):
+            with self._open(audience) as rows, statement_timeout(rows.db, seconds):
                 count = rows.order_by().values("pk")[: limit + 1].count()
         except StatementTimeout:
             return LowerBound(0)
@@ -198,17 +197,11 @@ class ModelSource:
                     return
 
     def _serialize(self, pk: Any, using: str, audience: Audience, occurred_at: datetime) -> RowEvent | None:
-        row = load_row(self._model, pk, using)
-        draft = row and (
-            take_snapshot(
-                self._binding,
-                row,
-                using,
-                [self.event_type],
-                attributes=NO_ATTRIBUTES,
-                occasion=Occasion.OTHER,
-            ).draft
-        )
+        if (row := load_row(self._model, pk, using)) is None:
+            return None
+        draft = take_snapshot(
+            self._binding, row, using, [self.event_type], attributes=NO_ATTRIBUTES, occasion=Occasion.OTHER
+        ).draft
         if draft is None:
             return None
         if audience.tenant_id not in (None, draft.tenant_id):

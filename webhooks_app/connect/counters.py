@@ -6,7 +6,7 @@ from functools import cache, partial
 from itertools import batched
 from typing import Any
 
-from django.db.models import ForeignKey, Model
+from django.db.models import Model
 
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.sequences import CounterKey, list_locked_keys
@@ -73,8 +73,8 @@ def list_joins(binding: Binding) -> list[str]:
         model: Any = binding.model
         steps = []
         for name in path.split(".") if isinstance(path, str) else ():
-            key = next((field for field in model._meta.concrete_fields if field.name == name), None)
-            if not (isinstance(key, ForeignKey) and key.db_constraint):
+            key: Any = next((field for field in model._meta.concrete_fields if field.name == name), None)
+            if not (key and key.is_relation and key.db_constraint):
                 break
             steps.append(name)
             model = key.related_model

@@ -18,7 +18,7 @@ from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from .job import ACTIVE_STATES, MAX_TOTAL, UNCOUNTED, create_job
 lazy from ...pipeline.emitting.backfills import Audience, Source
 lazy from ...pipeline.scheduling.states import lock_states
-lazy from ..access.quotas import limit_query_time
+lazy from ..access.quotas import SEARCH_TIMEOUT_SECONDS, limit_query_time
 lazy from ..access.visible import get_endpoint, require_event_type_permissions, select_forbidden_types
 lazy from ..endpoints.change import check_enabled
 lazy from ..endpoints.fields import ErrorCollector
@@ -142,6 +142,6 @@ def _count(actor: Actor, endpoint: Endpoint, sources: Sequence[Source]) -> dict[
     by_type: dict[str, dict[str, int]] = {}
     with limit_query_time(actor, _FIELD):
         for source in sources:
-            count = source.count(get_audience(endpoint), MAX_TOTAL)
+            count = source.count(get_audience(endpoint), MAX_TOTAL, SEARCH_TIMEOUT_SECONDS)
             by_type.setdefault(source.event_type, {})[source.label] = count
     return {event_type: add_counts(counts) for event_type, counts in by_type.items()}

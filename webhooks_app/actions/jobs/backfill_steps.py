@@ -225,6 +225,6 @@ def _charge(job: Job, events: Sequence[RowEvent]) -> None:
 
 
 def _build_item(pk: int, draft: Draft, ordering: str, now: datetime) -> QueueItem:
-    kind, owner_id = ordering_owner(*(draft.owner or (None, None)), draft.subject, draft.environment)
+    kind, owner_id = draft.owner or ordering_owner(None, None, draft.subject, draft.environment)
     lane = get_ordering_group(ordering, tenant_id=draft.tenant_id, owner_kind=kind, owner_id=owner_id)
     return QueueItem(pk, None, lane, now, draft.expires_at, draft.deliver_at, draft.tenant_id)

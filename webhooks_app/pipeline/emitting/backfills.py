@@ -66,8 +66,8 @@ class Source(Protocol):
     def serves(self, audience: Audience) -> bool:
         """Return whether the audience's rows can be selected, and can exist."""
 
-    def count(self, audience: Audience, limit: int) -> int:
-        """Count the rows, including those that fail the condition. The result can be a `LowerBound`."""
+    def count(self, audience: Audience, limit: int, seconds: float) -> int:
+        """Count the rows, even those that fail the condition. At either limit, return a `LowerBound`."""
 
     def list_keys(self, audience: Audience, after: RowKey | None, limit: int) -> list[RowKey]:
         """Return the next keys, in order."""

@@ -45,13 +45,14 @@ def test_customer(endpoint, scene, inspector, live_server, settings):
 
 
 def test_operator(endpoint, operator, inspector):
+    operator.opens_the_overview()
     operator.logs_in()
     operator.goes_to(page_url("endpoint", endpoint.pk))
-    operator.page.get_by_role("link", name="Backfill existing data").click()
-    operator.page.get_by_role("button", name="Count").click()
+    inspector.page.get_by_role("link", name="Backfill existing data").click()
+    inspector.page.get_by_role("button", name="Count").click()
     operator.reads("order.paid: 12")
     inspector.check("backfill-count")
-    operator.page.get_by_role("button", name="Start backfill").click()
+    inspector.page.get_by_role("button", name="Start backfill").click()
     operator.reads("0 of 12 queued")
     inline.run_jobs()
     operator.reads("10 of 12 queued")

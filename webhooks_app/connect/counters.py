@@ -6,7 +6,7 @@ from functools import cache, partial
 from itertools import batched
 from typing import Any
 
-from django.db.models import Model
+from django.db.models import Manager, Model
 
 from ..pipeline.emitting.emit import Draft
 from ..pipeline.emitting.sequences import CounterKey, list_locked_keys
@@ -76,8 +76,10 @@ def list_joins(binding: Binding) -> list[str]:
             key: Any = next((field for field in model._meta.concrete_fields if field.name == name), None)
             if not (key and key.is_relation and key.db_constraint):
                 break
-            steps.append(name)
             model = key.related_model
+            if type(model._base_manager) is not Manager:  # A join would bypass it.
+                break
+            steps.append(name)
         if steps:
             joins.append("__".join(steps))
     return joins

@@ -392,6 +392,8 @@ class Turn:
             rows = [binding.identify_row(pk, using) for pk in visible]
         for row in rows:
             self._participants.add(row, replace(write.change, pk=row.pk), write.active_tenant)
+        if rows:  # They can be in another schema than the rows that have been kept, and have the same keys.
+            forget_loaded_rows(using)
         self._late_rows += rows
         return rows
 

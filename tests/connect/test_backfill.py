@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from datetime import timedelta
 
 import pytest
-from django.db import connection, transaction
+from django.db import DatabaseError, connection, transaction
 from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, together
@@ -17,7 +17,7 @@ from tests.support.connect.models import Box, Coupon, Gift, Line, Order, Part
 from tests.support.pipeline.factories import EndpointFactory
 from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
 from tests.support.pipeline.receiver import headers_of
-from webhooks_app import emit, endpoints, event_type, on_event, suppress_model_events
+from webhooks_app import emit, endpoints, event_type, on_event, suppress_model_events, withdraw_events
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.outcomes import list_outcomes
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
@@ -225,6 +225,7 @@ def test_function_that_selects_too_much_discloses_nothing(endpoint, receiver, ca
         ({"tenant": "tags.name"}, "must be a function"),
         ({"tenant": "name.upper"}, "must be a function"),
         ({"events": {"deleted": "deleted"}}, "needs a"),
+        ({"environment": lambda _: "live"}, "cannot tell live rows from test rows"),
         ({"backfill": "yes"}, "must be True, False or a function"),
     ],
 )
@@ -276,9 +277,19 @@ def fail_in_sql():
         cursor.execute("SELECT missing")
 
 
-@pytest.mark.parametrize("fail", [fail_in_python, fail_in_sql, object])
+def hide_failure_in_sql():
+    try:
+        with transaction.atomic(savepoint=False):
+            fail_in_sql()
+    except DatabaseError as error:
+        raise ValueError from error
+
+
+@pytest.mark.parametrize("fail", [fail_in_python, fail_in_sql, hide_failure_in_sql, object])
 def test_row_that_fails_is_counted_and_logged(endpoint, receiver, caplog, fail):
-    connect_orders(lambda order: {"name": fail() if order.name == "bad" else order.name})
+    connect_orders(
+        lambda order: {"name": fail() if order.name == "bad" else order.name, "lines": order.lines.count()}
+    )
     orders = create_orders(["a", "bad", "b", "bad"])
     job = endpoints.backfill(endpoint)
     assert receive_names(receiver) == ["a", "b"]
@@ -326,13 +337,13 @@ def test_job_stops_if_the_endpoint_is_disabled_or_the_quota_is_used(endpoint):
     assert (finished(job).state, job.error, job.done) == ("failed", "storage_quota_exceeded", 0)
 
 
-@pytest.mark.parametrize("ordering", ["none", "fifo"])
-def test_job_waits_for_the_receiver(receiver, wait, monkeypatch, ordering):
+@pytest.mark.parametrize("options", [{}, {"ordering": "fifo"}, {"debounce": {"quiet_seconds": 30}}])
+def test_job_waits_for_the_receiver(receiver, wait, monkeypatch, options):
     monkeypatch.setattr(backfill_steps, "MAX_UNTRIED", 4)
     monkeypatch.setattr(backfill_steps, "MAX_UNTRIED_IN_ORDER", 4)
-    connect_orders()
+    connect_orders(owner=lambda order: order)
     create_orders("abcdefg")
-    job = endpoints.backfill(EndpointFactory(tenant_id="1", ordering=ordering))
+    job = endpoints.backfill(EndpointFactory(tenant_id="1", **options))
     assert counts(finished(job)) == ("running", 7, 4, 0)
     for _ in range(2):
         wait(seconds=2)
@@ -398,6 +409,16 @@ def test_erasure_covers_stored_read_and_unread_rows(endpoint, receiver, small_ba
     assert receive_names(receiver) == ["a", "b", "c"]
     assert not any(b"jo" in entry.body for entry in OutboxEntry.objects.all())
     assert (finished(job).params, job.payload) == ({}, None)
+
+
+@pytest.mark.django_db(databases=["default", "second"], transaction=True)
+def test_withdrawal_covers_a_delivery_database_without_an_outbox(receiver, configure):
+    configure(DATABASE="second", OUTBOX_DATABASES=["default"], EMIT_DATABASE="default")
+    connect_orders()
+    create_orders("a")
+    assert finished(endpoints.backfill(EndpointFactory(tenant_id="1"))).done == 1
+    withdraw_events("created", since=timezone.now() - timedelta(hours=1))
+    assert receive(receiver) == []
 
 
 def test_backfill_is_later_than_an_old_event_and_earlier_than_a_new_one(endpoint, receiver, wait):

@@ -5,6 +5,7 @@ receiver that applies the later event never prefers them to such a change.
 """
 
 import time
+from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -14,17 +15,19 @@ from typing import Any, Final
 
 from django.core.exceptions import FieldDoesNotExist, ValidationError
 from django.db import Error, connections, router, transaction
-from django.db.models import F, Model, QuerySet
+from django.db.models import Exists, F, Model, OuterRef, QuerySet
 from django.utils import timezone
 
 from ..conf import InvalidSetting, current
 from ..core.counts import LowerBound
+from ..db.broken_transactions import is_broken
 from ..db.drivers import execute_directly
 from ..db.routers import read_from
 from ..db.transactions import StatementTimeout, is_transient_error, statement_timeout
 from ..exceptions import ConfigurationError
 from ..pipeline.emitting.backfills import Audience, ReadRows, RowEvent, RowKey
 from ..pipeline.emitting.emit import build_attributes, serialize
+from ..pipeline.emitting.sequences import with_subclasses
 from ..pipeline.emitting.validation import clean_tenant
 from ..runtime.ids import new_id
 from .attributes import NO_ATTRIBUTES
@@ -32,7 +35,7 @@ from .bindings import CREATED, UPDATED, Binding, registry
 from .contexts import capture_variables, run_with_variables
 from .counters import list_joins
 from .instances import build_key_filters, load_row, read_ahead, set_loaded_rows_aside
-from .recipients import keep_recipients, list_ambient_arguments, read_without_row
+from .recipients import ignores_row, keep_recipients, list_ambient_arguments, read_without_row
 from .snapshots import Occasion, suppress_serializer_errors, take_snapshot
 
 type RowSelector = Callable[[str], QuerySet[Any] | AbstractContextManager[QuerySet[Any]]]
@@ -60,6 +63,8 @@ class ModelSource:
         events: Mapping[str, str],
         arguments: Mapping[str, Any],
         select: RowSelector | None,
+        *,
+        has_condition: bool,
     ) -> None:
         self.label = model._meta.label
         self.event_type = events.get(CREATED) or events.get(UPDATED) or ""
@@ -75,6 +80,16 @@ class ModelSource:
             raise ConfigurationError(
                 f"The tenant of {model.__name__} is not a path to a column, so backfill must be a function "
                 "that takes a tenant's ID and returns a queryset of its rows."
+            )
+        if callable(environment := arguments.get("environment")) and ignores_row(environment):
+            raise ConfigurationError(
+                "A backfill cannot tell live rows from test rows, because the environment of "
+                f"{model.__name__} does not come from the row."
+            )
+        if select is None and not has_condition and _hides_rows(model):
+            raise ConfigurationError(
+                f"The default manager of {model.__name__} hides rows, which may have been deleted. Pass a "
+                "condition that says which rows receivers have, or a function as backfill."
             )
 
     @cached_property
@@ -105,7 +120,7 @@ class ModelSource:
         with self._open(audience) as rows:
             following = rows.filter(pk__gt=self._parse_key(after)) if after else rows
             keys = dict.fromkeys(following.order_by(*order).values_list(*names)[:limit])
-        return [list(map(str, key)) for key in keys]
+        return [list(map(_format_value, key)) for key in keys]
 
     def read(self, audience: Audience, keys: Sequence[RowKey]) -> ReadRows:
         """Serialize at least the first of these rows, and as many more as fit into a batch."""
@@ -135,12 +150,28 @@ class ModelSource:
                 rows = stack.enter_context(selected)
             else:
                 rows = selected
-            if not (isinstance(rows, QuerySet) and issubclass(rows.model, self._model)):
-                raise ConfigurationError(f"The backfill function of {self.label} must return its queryset.")
-            if not self._binding.include_children:
-                links = [link for link in self._model._meta.related_objects if link.parent_link]
-                rows = rows.filter(**{f"{link.name}__isnull": True for link in links})
+            if not _can_filter(rows, self._model):
+                raise ConfigurationError(
+                    f"The backfill function of {self.label} must return a queryset of that model, without a "
+                    "slice or a union."
+                )
+            for child in self._list_excluded_children():
+                same_row = {key.attname: OuterRef(key.attname) for key in self._model._meta.pk_fields}
+                rows = rows.exclude(Exists(QuerySet(child).filter(**same_row)))
             yield self._filter(rows, "environment", audience.environment).using(rows.db)
+
+    def _list_excluded_children(self) -> list[type[Model]]:
+        """Return the child models whose rows do not emit this event, or emit it by their own rules."""
+        return [
+            child
+            for child in with_subclasses(self._model)
+            if not child._meta.proxy
+            and child is not self._model
+            and (
+                not self._binding.include_children
+                or (child in registry and self.event_type in registry[child].events.values())
+            )
+        ]
 
     def _filter(self, rows: QuerySet[Any], argument: str, text: str | None) -> QuerySet[Any]:
         """Select the rows whose argument is spelled exactly as `text`, if it is a column."""
@@ -154,7 +185,7 @@ class ModelSource:
 
     def _parse_key(self, key: RowKey) -> Any:
         fields = self._model._meta.pk_fields
-        values = tuple(field.to_python(text) for field, text in zip(fields, key, strict=True))
+        values = tuple(_parse_value(field, text) for field, text in zip(fields, key, strict=True))
         return values if self._model._meta.is_composite_pk else values[0]
 
     def _keep_tenant(self, audience: Audience) -> Mapping[Any, Any]:
@@ -193,7 +224,7 @@ class ModelSource:
                     result.errors[str(pk)] = error
                     if isinstance(error, Error):
                         raise
-                if size > MAX_BATCH_BYTES or time.monotonic() > deadline:
+                if size > MAX_BATCH_BYTES or time.monotonic() > deadline or is_broken(connections[rows.db]):
                     return
 
     def _serialize(self, pk: Any, using: str, audience: Audience, occurred_at: datetime) -> RowEvent | None:
@@ -214,6 +245,29 @@ class ModelSource:
         event = RowEvent(event_id, draft, serialize(event_id, draft, current()), build_attributes(draft))
         draft.data = None  # It can refer to the row, and to all that its serializer has loaded.
         return event
+
+
+def _hides_rows(model: type[Model]) -> bool:
+    """Return whether the default manager has a filter that the connected rows lack."""
+    with suppress_serializer_errors():  # A manager can require a request's scope.
+        return not model._meta.proxy and bool(model._default_manager.all().query.has_filters())
+    return True
+
+
+def _can_filter(rows: object, model: type[Model]) -> bool:
+    if not (isinstance(rows, QuerySet) and issubclass(rows.model, model)):
+        return False
+    return not (rows.query.is_sliced or rows.query.combinator)
+
+
+def _format_value(value: object) -> str:
+    """Return the text from which a field's `to_python()` restores a value."""
+    return b64encode(value).decode() if isinstance(value, bytes | memoryview) else str(value)
+
+
+def _parse_value(field: Any, text: str) -> Any:
+    value = field.to_python(text)
+    return bytes(value) if isinstance(value, memoryview) else value
 
 
 def _find_column(model: Any, path: object) -> tuple[str, Any] | None:

@@ -57,7 +57,7 @@ def read_delay_settings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, Dela
 
 
 _READ_EVENTS: Final = """
-    SELECT d.id, e.deliver_at, e.tenant_id, e.subject, e.owner_kind, e.owner_id
+    SELECT d.id, e.deliver_at, e.backfill_endpoint_id, e.tenant_id, e.subject, e.owner_kind, e.owner_id
     FROM webhooks_app_delivery d
     JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
     WHERE d.id IN %(ids)s
@@ -116,11 +116,17 @@ def delay_cancelled(tx: Tx, delivery_ids: Collection[int]) -> None:
 
 
 def _read_events(tx: Tx, delivery_ids: Collection[int]) -> Mapping[int, tuple[datetime | None, str | None]]:
-    """Return the event's `deliver_at` and debounce key for each delivery. A delayed event has no key."""
+    """Return the event's `deliver_at` and debounce key for each delivery.
+
+    A delayed event has no key. Neither has a backfill's, which would then compete with new events.
+    """
     tx.execute(_READ_EVENTS, {"ids": delivery_ids})
     return {
-        delivery_id: (tx.dialect.parse_datetime(deliver_at), None if deliver_at else get_debounce_key(*parts))
-        for delivery_id, deliver_at, *parts in tx.fetchall()
+        delivery_id: (
+            tx.dialect.parse_datetime(deliver_at),
+            None if deliver_at or backfill else get_debounce_key(*parts),
+        )
+        for delivery_id, deliver_at, backfill, *parts in tx.fetchall()
     }
 
 

@@ -134,7 +134,7 @@ def test_only_the_test_without_a_transaction_fails(tmp_path):
             name = f"shop/{example.path}"
             files[name] = files.get(name, "") + example.source
     result = run_pytest(tmp_path, files)
-    assert "2 passed, 1 error" in result.stdout, result.stdout + result.stderr
+    assert "3 passed, 1 error" in result.stdout, result.stdout + result.stderr
     assert re.search(r"ERROR shop/test_task\.py::test_without_transaction", result.stdout)
     assert "Only the transaction of the test was open" in result.stdout
 

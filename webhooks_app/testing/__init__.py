@@ -1,15 +1,18 @@
 """Test helpers that capture emitted events instead of sending them."""
 
+import asyncio
 import json
 import logging
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, overload
 from unittest import mock
 
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models import QuerySet
 from django.utils import timezone
 
@@ -79,13 +82,17 @@ class CapturedEvents(Sequence[CapturedEvent]):
         self._frozen_events: list[CapturedEvent] | None = None
         self._broadcasts: dict[str, tuple[CapturedBroadcast, QuerySet[Any]]] = {}
         self._frozen_broadcasts: list[CapturedBroadcast] | None = None
+        # The connections of the thread that has emitted last.
+        self._connections: Sequence[BaseDatabaseWrapper] = ()
 
     @property
     def broadcasts(self) -> list[CapturedBroadcast]:
         """The broadcasts so far, in order. Those from rolled-back transactions are excluded."""
         if self._frozen_broadcasts is not None:
             return self._frozen_broadcasts
-        return [captured for captured, rows in self._broadcasts.values() if rows.exists()]
+        return self._query(
+            lambda: [captured for captured, rows in self._broadcasts.values() if rows.exists()]
+        )
 
     def track_broadcast(self, job: Job, alias: str) -> None:
         """Track a new broadcast, and finish its job or its outbox entry so that it never runs."""
@@ -98,9 +105,11 @@ class CapturedEvents(Sequence[CapturedEvent]):
             rows.update(state=Job.State.CANCELLED, finished_at=job.created_at, payload=None)
         self._broadcasts.pop(job.public_id, None)  # An earlier call with this ID was rolled back.
         self._broadcasts[job.public_id] = (_build_captured_broadcast(job), rows)
+        self._connections = connections.all(initialized_only=True)
 
     def track(self, alias: str, refs: Sequence[EventRef]) -> None:
         """Track events that were written to an outbox."""
+        self._connections = connections.all(initialized_only=True)
         for ref in refs:
             if ref.created:
                 self._event_ids_by_alias.setdefault(alias, []).append(ref.id)
@@ -108,8 +117,31 @@ class CapturedEvents(Sequence[CapturedEvent]):
 
     def finish(self) -> None:
         """Freeze the list and mark its events as dispatched, so that they are never sent."""
-        self._frozen_events = self._load_events()
+        self._frozen_events = self._get_events()
         self._frozen_broadcasts = self.broadcasts
+        self._query(self._mark_dispatched)
+
+    def _query[T](self, function: Callable[[], T]) -> T:
+        """Call a function that uses the ORM, even from an event loop, in which Django forbids that."""
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            pass
+        else:
+            with ThreadPoolExecutor(max_workers=1) as executor:
+                return executor.submit(self._query_as_emitter, function).result()
+        return function()
+
+    def _query_as_emitter[T](self, function: Callable[[], T]) -> T:
+        """Give a temporary thread the emitter's connections, because only they see the test's transaction."""
+        with ExitStack() as stack:
+            for connection in self._connections:
+                connections[connection.alias] = connection
+                connection.inc_thread_sharing()
+                stack.callback(connection.dec_thread_sharing)
+            return function()
+
+    def _mark_dispatched(self) -> None:
         for alias, ids in self._event_ids_by_alias.items():
             OutboxEntry.objects.using(alias).filter(event_id__in=ids).update(dispatched_at=timezone.now())
 
@@ -123,7 +155,7 @@ class CapturedEvents(Sequence[CapturedEvent]):
         ]
 
     def _get_events(self) -> list[CapturedEvent]:
-        return self._load_events() if self._frozen_events is None else self._frozen_events
+        return self._query(self._load_events) if self._frozen_events is None else self._frozen_events
 
     def __iter__(self) -> Iterator[CapturedEvent]:
         return iter(self._get_events())

@@ -72,8 +72,8 @@ GOOD = {"id": 7, "total": "12.50", "at": "2026-10-01T12:00:00Z", "lines": [{"sku
 def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
     definition = event_type("order.paid", schema=source, example=GOOD)
     assert definition.schema is not None
-    assert definition.find_schema_error(GOOD) is None
-    error = definition.find_schema_error({**GOOD, "id": "S3CRET"})
+    assert definition.find_fatal_error(GOOD) is None
+    error = definition.find_fatal_error({**GOOD, "id": "S3CRET"})
     assert error is not None
     assert (error.path, error.rule) == ("/id", "type")
     assert "S3CRET" not in str(error)
@@ -138,7 +138,10 @@ def test_emitted_data_is_validated_in_serialized_form(
         "id": 7,
         "total": Decimal("12.50"),
         "at": datetime.fromisoformat(GOOD["at"]),
-        "lines": ({"sku": "a"},),
+        "lines": ({"sku": "a", "kind": Kind.BOOK},),
+        "key": None,
+        "state": "paid",
+        "notes": {},
     }
     bad = {**good, "lines": [{"sku": "a"}, {"sku": 1}]}
     with transaction.atomic():

@@ -125,7 +125,7 @@ def test_type_without_an_example_shows_and_sends_valid_data(receiver, customer, 
     assert json.loads(shown)["data"] == read_data(receiver)
     assert "rules have changed" not in read(customer, result)
     Api(client=customer).post(f"/webhooks/{endpoint.public_id}/test", {"event_type": "order.paid"})
-    assert (len(receiver.posts), read_data(receiver)) == (2, {})
+    assert (len(receiver.posts), read_data(receiver)) == (2, json.loads(shown)["data"])
 
 
 def test_no_example_is_offered_if_none_can_be_made_up(receiver, customer):

@@ -17,6 +17,7 @@ from django.utils.functional import Promise
 from ..core.schemas.refs import DEFS, ROOT, Schema, unique_name, with_definitions
 from ..exceptions import ConfigurationError
 from .examples import to_serialized_value
+lazy from .pydantic_schemas import build_pydantic_schema
 
 # Each schema describes what `emit()` writes for the type. Subclasses come before their base classes.
 _SCALARS: Final[dict[type, Schema]] = {
@@ -42,9 +43,9 @@ _COLLECTIONS: Final = (
 )
 
 
-def build_dataclass_schema(source: Any) -> Schema:
+def build_dataclass_schema(source: Any, *, allows_defaults: bool) -> Schema:
     """Return the schema of a dataclass. Raise ConfigurationError if a field's type is unsupported."""
-    builder = _Builder(source)
+    builder = _Builder(source, allows_defaults=allows_defaults)
     try:
         root = builder.define(source)
         # `define()` appends to `pending` when it finds further classes, so this loop also covers those.
@@ -60,7 +61,8 @@ def build_dataclass_schema(source: Any) -> Schema:
 class _Builder:
     """Converts annotations. Each class or alias becomes one definition, so it can refer to itself."""
 
-    def __init__(self, root: Any) -> None:
+    def __init__(self, root: Any, *, allows_defaults: bool) -> None:
+        self.allows_defaults = allows_defaults
         self.references = {root: ROOT}
         self.definitions: dict[str, Schema] = {}
         # The names and annotations of the definitions that have been referenced but must still be built.
@@ -81,7 +83,7 @@ class _Builder:
         # A pydantic model.
         if hasattr(source, "model_json_schema"):
             template = f"{DEFS}{name}/$defs/{{model}}"
-            return dict(source.model_json_schema(mode="serialization", ref_template=template))
+            return build_pydantic_schema(source, allows_defaults=self.allows_defaults, ref_template=template)
         # A type alias.
         if hasattr(source, "__value__"):
             return self.convert(source.__value__)
@@ -92,7 +94,9 @@ class _Builder:
             fields = dataclasses.fields(source)
             hints = {field.name: hints[field.name] for field in fields}
             required = [
-                each.name for each in fields if each.default is each.default_factory is dataclasses.MISSING
+                field.name
+                for field in fields
+                if not self.allows_defaults or field.default is field.default_factory is dataclasses.MISSING
             ]
         else:
             required = [

@@ -23,6 +23,13 @@ class Connection(Protocol):
     def backfill(self) -> Any:
         """The `pipeline.emitting.backfills.Source` of the existing rows, or None if they are never sent."""
 
+    @property
+    def include_previous(self) -> bool:
+        """Whether the events of updates have `_previous`."""
+
+    def build_serializer(self) -> Any:
+        """Return an instance of `schema_class`, which must be a DRF serializer."""
+
     def list_password_paths(self, source: Any = None) -> frozenset[str]:
         """Return the paths that the events omit, according to the serializer and a schema's `source`."""
 

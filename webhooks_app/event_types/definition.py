@@ -7,18 +7,23 @@ from typing import Any
 
 from django.utils.functional import Promise
 
+from ..core.events.changed_fields import PREVIOUS
 from ..core.events.versions import PinnedVersions
+from ..core.schemas.paths import remove_properties
 from ..core.schemas.refs import normalize
 from .schemas import (
     Schema,
     SchemaViolation,
     Validator,
     build_published_schema,
+    build_schema,
+    compile_schema,
     find_first_error,
     has_path,
     has_write_only_path,
 )
 from .sources import get_schema_class
+lazy from ..core.schemas.previous_values import declare_previous_values
 
 
 @dataclass(frozen=True)
@@ -49,6 +54,10 @@ class EventType:
     own_personal: tuple[str, ...] = field(default=(), repr=False)
     # The fields that the schemas no longer declare, because the type's model events omit users' passwords.
     password_paths: frozenset[str] = field(default=frozenset(), repr=False, compare=False)
+    # The arguments alone, without built schemas. A new connection describes the type again from them.
+    declaration: EventType | None = field(default=None, repr=False, compare=False)
+    # Whether the schemas and the example are still missing, because building them needs the database.
+    is_pending: bool = field(default=False, repr=False)
 
     @cached_property
     def schema_classes(self) -> dict[int, Any]:
@@ -113,6 +122,19 @@ class EventType:
     def find_schema_error(self, data: Any) -> SchemaViolation | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
         return None if self.validator is None else find_first_error(self.validator, data)
+
+    def find_fatal_error(self, data: Any) -> SchemaViolation | None:
+        """Return the first validation error other than a missing field that the schema's class can supply."""
+        return self.find_schema_error(data) and find_first_error(self._lenient_validator, data)
+
+    @cached_property
+    def _lenient_validator(self) -> Validator:
+        schema = build_schema(self.name, self.schema_source, allows_defaults=True) or {}
+        if self.password_paths:
+            schema = remove_properties(normalize(schema), self.password_paths)
+        if has_path(self.normalized_schema, PREVIOUS):
+            schema = declare_previous_values(schema)
+        return compile_schema(self.name, schema)
 
 
 def _declares(schema: Schema, source: Any, path: str) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from ..core.events.field_names import is_covered
 from ..core.events.payload import HASH, Rules, apply_rules
 from ..core.json.strict_json import encode_unchecked
-from ..core.schemas.examples import build_example, is_expandable
+from ..core.schemas.examples import build_example, complete_example, is_expandable
 from ..core.schemas.formats import intersect_formats, remove_unsatisfied_formats
 from ..core.schemas.large_fields import allow_omitted_fields
 from ..core.schemas.withheld import apply_rules_to_schema
@@ -52,8 +52,8 @@ class PublishedType(EventType):
 
     @cached_property
     def sent_example(self) -> Any:
-        """The example as a new endpoint receives it, or None without an example."""
-        return self.redact_example(self.example)
+        """The example as a new endpoint receives it, or None if there is none to show."""
+        return self.redact_example(find_valid_example(self) if self.schema else self.example)
 
     def redact_example(self, example: Any) -> Any:
         """Return example data as a new endpoint receives it."""
@@ -86,8 +86,9 @@ def find_valid_example(event_type: EventType) -> Any:
     example = {} if event_type.example is None else event_type.example
     if event_type.find_schema_error(example) is None:
         return example
-    example = build_example(event_type.normalized_schema)
-    return None if event_type.find_schema_error(example) else example
+    made_up = build_example(event_type.normalized_schema)
+    candidates: tuple[Any, ...] = (complete_example(example, made_up), made_up, {})
+    return next((data for data in candidates if event_type.find_schema_error(data) is None), None)
 
 
 @cache

@@ -45,13 +45,19 @@ _EXAMPLE_DURATION: Final = timedelta(hours=1)
 
 
 def build_serializer_schema(
-    source: Any, *, include_write_only: bool = False, exact_formats: bool = False
+    source: Any,
+    *,
+    include_write_only: bool = False,
+    exact_formats: bool = False,
+    allows_defaults: bool = False,
 ) -> Schema:
     """Return the schema of `.data` for a serializer class or instance.
 
     The schema can contain OpenAPI's `nullable` keyword, which the caller must convert to JSON Schema.
     """
-    inspector = _OutputSchema(include_write_only=include_write_only, exact_formats=exact_formats)
+    inspector = _OutputSchema(
+        include_write_only=include_write_only, exact_formats=exact_formats, allows_defaults=allows_defaults
+    )
     view = APIView()
     view.request = view.format_kwarg = None
     inspector.view = view
@@ -94,10 +100,11 @@ def _to_json_schema(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 class _OutputSchema(AutoSchema):
-    def __init__(self, *, include_write_only: bool, exact_formats: bool) -> None:
+    def __init__(self, *, include_write_only: bool, exact_formats: bool, allows_defaults: bool) -> None:
         super().__init__()
         self.include_write_only = include_write_only
         self.exact_formats = exact_formats
+        self.allows_defaults = allows_defaults
         self.registry, self.method, self.path = ComponentRegistry(), "GET", "/"
         self.names: dict[tuple[Any, ...], str] = {}
 
@@ -122,6 +129,8 @@ class _OutputSchema(AutoSchema):
             properties[name] = _allow_empty_values(field, properties[name])
             if name in schema.get("required", ()) and _can_be_omitted(field):
                 schema["required"].remove(name)
+            if not self.allows_defaults and _is_always_written(field):
+                schema["required"] = sorted({*schema.get("required", ()), name})
         return schema
 
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
@@ -224,6 +233,10 @@ def _allow_decimal_strings(schema: Any) -> Any:
     return result | {"type": ["number", "string"]} if result.get("type") == "number" else result
 
 
+def _is_overridden(method: Any) -> bool:
+    return not method.__module__.startswith("rest_framework.")
+
+
 def _has_declared_schema(field: Any) -> bool:
     return has_override(field, "field") or OpenApiSerializerFieldExtension.get_match(field) is not None
 
@@ -234,7 +247,7 @@ def _get_corrected_schema(field: Any) -> dict[str, Any] | None:
     An empty schema, `{}`, allows any value. None means that drf-spectacular's schema should be used.
     """
     # The project overrides `to_representation()`, so the type of the output is unknown.
-    if not type(field).to_representation.__module__.startswith("rest_framework."):
+    if _is_overridden(type(field).to_representation):
         return {}
     if isinstance(field, serializers.ChoiceField):
         return _build_mixed_choices_schema(field)
@@ -329,6 +342,18 @@ def _can_be_omitted(field: Any) -> bool:
         # An attribute that the model lacks is usually an annotation, which only some querysets have.
         return not steps and isinstance(field.parent, serializers.ModelSerializer)
     return not steps or any(map(_is_nullable, steps[:-1]))
+
+
+def _is_always_written(field: Any) -> bool:
+    """Return whether the output is known to have the field, whether or not the input needs it."""
+    if _is_overridden(type(field.parent).to_representation) or _is_overridden(type(field).get_attribute):
+        return False
+    has_default = field.default is not serializers.empty and not getattr(field.root, "partial", False)
+    if field.required or field.allow_null or has_default or not field.source_attrs:
+        return True
+    steps = _follow_source(field)
+    # A missing row at the reverse side of a one-to-one relation makes the field null.
+    return bool(steps) and not any(_is_nullable(step) and step.concrete for step in steps[:-1])
 
 
 def _can_be_blank(field: Any) -> bool:

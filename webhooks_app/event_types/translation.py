@@ -23,7 +23,7 @@ def translate_event_types(types: Iterable[EventType], language: str | None) -> t
 @cache
 def _translate(event_type: EventType, language: str | None) -> EventType:
     with override(language):
-        translated_schema = build_schema(event_type.name, event_type.schema_source)
+        translated_schema = event_type.schema and build_schema(event_type.name, event_type.schema_source)
         return replace(
             event_type,
             title=event_type.title and str(event_type.title),

@@ -188,13 +188,12 @@ def send_test(
         event_type: A registered event type whose example is sent instead.
         forged: Sign with keys that the receiver does not know, to check that the receiver rejects the
             request. A 2xx response to such a request does not count as a successful test.
-        is_realistic: Send data that resembles a real event's. An example matches its schema, and an HTTP
-            receiver's test event has `REALISTIC_TEST_DATA`, unless the test can enable the endpoint.
+        is_realistic: Send `REALISTIC_TEST_DATA` to an HTTP receiver, unless the test can enable the endpoint.
 
     Raises:
         Conflict: The tenant or partner is suspended (`tenant_suspended`), or the process runs under gevent or
             eventlet (`unsupported_server`).
-        InvalidRequest: `event_type` is not registered, or has no realistic example.
+        InvalidRequest: `event_type` is not registered, or has no example that matches its schema.
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay`, or `webhooks:manage` if the test could enable the
             endpoint.
@@ -233,7 +232,7 @@ def send_test(
     type_and_data = (
         (TEST_EVENT_TYPE, REALISTIC_TEST_DATA if is_realistic and not is_plain else TEST_EVENT_DATA)
         if registered_type is None
-        else (registered_type.name, _get_example(registered_type, is_realistic=is_realistic))
+        else (registered_type.name, _get_example(registered_type))
     )
     if challenge:
         type_and_data = url_verification.EVENT_TYPE, {"challenge": challenge}
@@ -288,9 +287,7 @@ def _record_test(actor: Actor, attempt: Attempt, url: str) -> None:
         audit.record(actor, "webhook.tested", attempt.endpoint, details=details)
 
 
-def _get_example(event_type: EventType, *, is_realistic: bool) -> Any:
-    if not is_realistic:
-        return event_type.example or {}
+def _get_example(event_type: EventType) -> Any:
     example = find_valid_example(event_type)
     if example is None:
         raise InvalidRequest([("event_type", "has no example that matches its schema")])

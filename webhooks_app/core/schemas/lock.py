@@ -8,10 +8,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from ..events.changed_fields import PREVIOUS
 from ..events.field_names import find_unreplaced_fields, is_covered
 from ..events.redaction import Redactions, list_redacted_paths
 from .changes import find_breaking_changes
 from .paths import contains_path
+from .previous_values import declare_previous_values
 from .refs import normalize
 
 type LockEntries = Mapping[str, Mapping[str, Any]]
@@ -56,7 +58,9 @@ def _find_breaking_changes(name: str, old: Mapping[str, Any], new: Mapping[str, 
     elif new["version"] < old["version"]:
         yield f"{name}: the version decreased from {old['version']} to {new['version']}"
     elif new["version"] == old["version"] and "schema" in old:
-        yield from (f"{name}: {change}" for change in find_breaking_changes(old["schema"], new["schema"]))
+        # The app adds `_previous` to the data even if the schema forbids other fields.
+        schema = declare_previous_values(old["schema"]) if _declares(new, PREVIOUS) else old["schema"]
+        yield from (f"{name}: {change}" for change in find_breaking_changes(schema, new["schema"]))
 
 
 def _find_lost_protections(name: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:

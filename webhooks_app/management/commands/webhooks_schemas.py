@@ -9,7 +9,7 @@ from django.core.management.base import CommandError
 
 from ... import conf
 from ...core.schemas.lock import LockChanges, LockEntries, compare_with_lock
-from ...event_types import build_lock_entries
+from ...event_types import build_lock_entries, describe_pending_types
 from ..base import AppCommand
 
 DEFAULT_LOCK_FILE = "webhooks-schemas.json"
@@ -49,6 +49,8 @@ class Command(AppCommand):
             conf.require_valid()
         except conf.InvalidSetting as error:  # The system checks were skipped.
             raise CommandError(str(error)) from error
+        for name, failure in describe_pending_types().items():
+            raise CommandError(f"The schema of {name} cannot be built: {failure.__cause__ or failure!r}")
         entries = loads(dumps(build_lock_entries(conf.current().REDACT)))
         if verb == "lock":
             self._lock(file, entries)

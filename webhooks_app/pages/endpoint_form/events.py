@@ -120,9 +120,9 @@ class EventsSection(Section[Endpoint]):
     def examples(self) -> list[tuple[str, str]]:
         """The name and the example data of each event type that has an example."""
         return [
-            (event_type.name, _format_example(publish_event_type(event_type)))
-            for event_type in self.offered_types
-            if event_type.example is not None
+            (event_type.name, _format_example(event_type))
+            for event_type in map(publish_event_type, self.offered_types)
+            if event_type.sent_example is not None
         ]
 
     @property

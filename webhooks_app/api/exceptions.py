@@ -28,6 +28,7 @@ logger = logging.getLogger("webhooks_app.api")
 
 MEDIA_TYPE: Final = "application/problem+json"
 MAX_ERRORS: Final = 100
+MAX_LOGGED_LENGTH: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +52,9 @@ class ApiError(drf.APIException):
 
 
 def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
-    """Return the error response for an exception.
+    """Log an exception with the request's ID, and return its error response.
 
-    For a server error, also log the exception and send Django's `got_request_exception` signal.
+    For a server error, also send Django's `got_request_exception` signal.
     """
     set_rollback()
     request: HttpRequest = context["request"]._request
@@ -68,6 +69,16 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
             "Request %s failed%s", request_id, reason, exc_info=error, extra={"request_id": request_id}
         )
         got_request_exception.send(sender=None, request=request)
+    else:
+        # The detail and the query string are omitted, because they can quote the caller's values.
+        logger.info(
+            "Request %s was rejected with %s %s: %s",
+            request_id,
+            error_kind.status,
+            problem.code,
+            escape_unprintable(f"{request.method} {request.path}"[:MAX_LOGGED_LENGTH]),
+            extra={"request_id": request_id},
+        )
     try:
         docs_url = f"{reverse_url('webhooks_app:docs', request=request)}#{problem.code}"
     except NoReverseMatch:

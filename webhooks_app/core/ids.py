@@ -26,6 +26,7 @@ _PAIR_SHIFTS: Final = tuple(range(120, -1, -10))
 # Converts Crockford's alphabet to the digits that `int(text, 32)` expects.
 _TO_PYTHON_BASE32: Final = str.maketrans(CROCKFORD, "0123456789abcdefghijklmnopqrstuv")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_LATEST_TIME: Final = datetime(9000, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _LOW_80_BITS: Final = (1 << 80) - 1
 _MAX_PK: Final = (1 << 63) - 1
@@ -58,6 +59,11 @@ def parse_id(prefix: str, text: str) -> int | None:
     if actual_prefix != prefix or not _ENCODED_VALUE.fullmatch(body):
         return None
     return int(body.translate(_TO_PYTHON_BASE32), 32)
+
+
+def read_id_time(value: int) -> datetime:
+    """Return when a generated ID was created, given its value. The result is at most the year 9000."""
+    return _EPOCH + min((value >> 80) * _MILLISECOND, _LATEST_TIME - _EPOCH)
 
 
 def check_event_id(text: str) -> None:

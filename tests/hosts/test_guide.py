@@ -238,8 +238,8 @@ def test_api_accepts_the_sites_tokens_and_api_keys(project: NewProject):
         "def get(account, header, path='api/v1/webhooks'):\n"
         "    headers = {'Authorization': header, 'Host': 'localhost'}\n"
         "    return Client().get(f'/accounts/{account}/{path}', headers=headers).status_code\n"
-        f"print(get(1, f'Token {{token}}'), get(1, 'Bearer {key}'))\n"
-        "print(get(2, f'Token {token}'), get(1, 'Token wrong'), get(1, 'Token wrong', 'webhooks/'))"
+        f"print(get(1, f'Bearer {{token}}'), get(1, 'Bearer {key}'))\n"
+        "print(get(2, f'Bearer {token}'), get(1, 'Bearer wrong'), get(1, 'Bearer wrong', 'webhooks/'))"
     )
     assert statuses.split() == ["200", "200", "401", "401", "302"]
 

@@ -5,10 +5,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app import endpoints
 
 WEBHOOK = {"url": "https://a.hooks.test/in", "events": ["*"]}
+UPDATE_OR_CREATE = "/webhooks/update-or-create"
 
 
 def test_external_id_is_unique_per_owner(api: Callable[..., Api], mine: Api):
@@ -39,3 +41,30 @@ def test_disabled_webhook_with_metadata(mine: Api):
 @pytest.mark.parametrize("metadata", [[], {"a": 1}, {"a\x00": "b"}, {"\ud800": 1}, {"a": "x" * 4096}])
 def test_invalid_metadata(mine: Api, metadata: Any):
     assert mine.post("/webhooks", {**WEBHOOK, "metadata": metadata}).status_code == 400
+
+
+def test_update_or_create(api: Callable[..., Api], mine: Api):
+    values = {**WEBHOOK, "external_id": "ep_1", "headers": [{"name": "X-Key", "value": "hush"}]}
+    created = mine.post(UPDATE_OR_CREATE, values)
+    assert (created.status_code, created.json()["secret"][:6]) == (201, "whsec_")
+    before = rows.snapshot()
+    repeated = mine.post(UPDATE_OR_CREATE, values)
+    assert (repeated.status_code, repeated["ETag"], rows.snapshot()) == (200, created["ETag"], before)
+    assert "secret" not in repeated.json()
+    updated = mine.post(UPDATE_OR_CREATE, {**values, "events": []}).json()
+    assert (updated["id"], updated["events"]) == (created.json()["id"], [])
+    for other in (api("tenant:b"), api("partner:p"), api(environment="test")):
+        assert other.post(UPDATE_OR_CREATE, values).status_code == 201
+    assert api("partner:p").post(UPDATE_OR_CREATE, {**values, "tenant_id": "a"}).json()["id"] == updated["id"]
+
+
+def test_update_or_create_keeps_the_kind_of_webhook(mine: Api, configure: Callable[..., None]):
+    configure(PULL_ENDPOINTS=True)
+    pulled = {"pull": True, "events": ["*"], "external_id": "pulled"}
+    pushed = {**WEBHOOK, "external_id": "pushed"}
+    assert "pull_token" in mine.post(UPDATE_OR_CREATE, pulled).json()
+    repeated = mine.post(UPDATE_OR_CREATE, pulled)
+    assert (repeated.status_code, "pull_token" in repeated.json()) == (200, False)
+    mine.post(UPDATE_OR_CREATE, pushed)
+    assert list(errors(mine.post(UPDATE_OR_CREATE, {**pulled, "external_id": "pushed"}))) == ["pull"]
+    assert list(errors(mine.post(UPDATE_OR_CREATE, {**pushed, "external_id": "pulled"}))) == ["url"]

@@ -41,7 +41,9 @@ from .headers import check_headers_resubmitted, redact_headers
 from .keys import check_receipts, get_current_schemes, is_placeholder
 from .lifecycle import UNVERIFIED_REASONS, URL_CHANGED, disable, enable, enable_locked
 from .owner import (
+    GONE,
     build_earlier_events_error,
+    check_endpoint_limit,
     get_configuring_partner_id,
     reserve_external_id,
     would_block_earlier_events,
@@ -114,6 +116,8 @@ def _require_verification(
 
     If the endpoint is already disabled, `url_changed` replaces its previous reason.
     """
+    if state.disabled_reason == GONE:
+        check_endpoint_limit(actor, endpoint)
     if state.enabled or state.disabled_reason != URL_CHANGED:
         audit.record(actor, "webhook.disabled", endpoint, details={"reason": URL_CHANGED.value}, now=now)
     return {"enabled": False, "disabled_reason": URL_CHANGED, "disabled_at": state.disabled_at or now}

@@ -33,6 +33,7 @@ from .actions.endpoints.secrets import rotate_secret
 from .actions.endpoints.trimming import trim_value
 from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
 from .actions.endpoints.update import update_endpoint
+from .actions.endpoints.update_or_create import update_or_create_endpoint
 from .actions.jobs import recover as recovery
 from .actions.jobs.backfill import count_backfill as count_existing_rows
 from .actions.jobs.backfill import start_backfill
@@ -59,6 +60,7 @@ __all__ = [
     "PullEndpoint",
     "PulledMessage",
     "Replayed",
+    "SavedEndpoint",
     "TrustPolicy",
     "UpdateOptions",
     "ack",
@@ -87,6 +89,7 @@ __all__ = [
     "rotate_token",
     "test",
     "update",
+    "update_or_create",
 ]
 
 logger = logging.getLogger("webhooks_app.endpoints")
@@ -104,6 +107,17 @@ class EndpointWithSecret(NamedTuple):
 
     def __repr__(self) -> str:
         return f"EndpointWithSecret(endpoint={self.endpoint!r}, secret='********')"
+
+
+class SavedEndpoint(NamedTuple):
+    """The result of `update_or_create()`. `secret` is empty unless the call has created the endpoint."""
+
+    endpoint: Endpoint
+    created: bool
+    secret: str
+
+    def __repr__(self) -> str:
+        return f"SavedEndpoint(endpoint={self.endpoint!r}, created={self.created}, secret='********')"
 
 
 class PullEndpoint(NamedTuple):
@@ -374,6 +388,40 @@ def update(
         updated = update_endpoint(actor, get(endpoint, actor=actor), _build_action_fields(actor, changes))
     _log_warnings(updated.endpoint, updated.warnings)
     return get(updated.endpoint, actor=actor)
+
+
+@sensitive_variables()
+def update_or_create(
+    url: str,
+    event_types: Collection[str],
+    tenant: Reference | EllipsisType = ...,
+    *,
+    partner: Reference | EllipsisType = ...,
+    platform: bool = False,
+    acknowledged_fields: Collection[str] | EllipsisType = ...,
+    retarget_pending: bool = False,
+    actor: Actor = SYSTEM_ACTOR,
+    **options: Unpack[CreateOptions],
+) -> SavedEndpoint:
+    """Update the owner's endpoint that has the required option `external_id`, or create it.
+
+    A repeated or concurrent call with the same arguments changes nothing. The arguments and exceptions are
+    those of `create_endpoint()` and `update()`. An existing endpoint keeps the options that you omit, and
+    ignores `secret`, `existing_secrets`, `signing` and `earliest`.
+    """
+    protect_error_reports()
+    _check_keywords("update_or_create", options, CreateOptions.__optional_keys__)
+    values = {**options, "url": url, "event_types": event_types, "platform": platform}
+    values["retarget_pending"] = retarget_pending
+    if acknowledged_fields is not ...:
+        values["acknowledged_fields"] = acknowledged_fields
+    with use_argument_names():
+        owner = {"tenant_id": owner_id("tenant", tenant), "partner_id": owner_id("partner", partner)}
+        saved = update_or_create_endpoint(actor, {**owner, **_build_action_fields(actor, values)})
+    _log_warnings(saved.endpoint, saved.warnings)
+    if isinstance(saved, RegistrationResult):
+        return SavedEndpoint(saved.endpoint, created=True, secret=saved.secret)
+    return SavedEndpoint(get(saved.endpoint, actor=actor), created=False, secret="")
 
 
 def pin(

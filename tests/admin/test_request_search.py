@@ -7,7 +7,6 @@ from django.db import connection
 
 from tests.support.api.fixtures import api, known_hosts, mine, tenants
 from tests.support.plans import count_rows, list_nodes
-from webhooks_app.models import AuditEntry
 
 __all__ = ["api", "known_hosts", "mine", "tenants"]
 

@@ -45,7 +45,7 @@ CELLS = [
     for caller in (CALLERS if function == "look_up_account" else ["partner:p", "platform"])
 ]
 # Without a function, a partner must name the owner of these under any prefix that has arguments.
-GRANTING_OPERATIONS = {"createWebhook", "createPortalLink", "getAwsTrustPolicy"}
+GRANTING_OPERATIONS = {"createWebhook", "updateOrCreateWebhook", "createPortalLink", "getAwsTrustPolicy"}
 OWNER_COLUMNS = {
     "endpoint": "COALESCE(tenant_id, partner_id)",
     "job": "COALESCE(tenant_id, partner_id)",

@@ -190,7 +190,7 @@ def test_every_operation_is_fully_documented(document: Any) -> None:
 def test_only_two_responses_contain_secrets(document: Any) -> None:
     schemas = document["components"]["schemas"]
     showing = {name for name, each in schemas.items() if "secret" in each.get("properties", {})}
-    requests = {"WebhookCreate", "RotateSecret", "HeaderInput", "HeaderShown"}
+    requests = {"WebhookCreate", "WebhookUpdateOrCreate", "RotateSecret", "HeaderInput", "HeaderShown"}
     assert showing - requests == {"WebhookCreated", "WebhookRotated"}
 
 
@@ -207,7 +207,7 @@ def test_server_url_is_the_mount_path(document: Any) -> None:
     assert at_root["paths"] == document["paths"]
 
 
-PAGES = ("openapi.json", "docs/", "docs/redoc.js")
+PAGES = ("openapi.json", "docs/", "docs/redoc.js", "docs/customers/", "docs/customers/openapi.json")
 
 
 @pytest.mark.parametrize("page", PAGES)

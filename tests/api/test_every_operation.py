@@ -133,7 +133,7 @@ def test_reads_work_while_the_database_is_read_only(entitled: Api, ids: dict[str
 @pytest.mark.once
 @pytest.mark.parametrize("pattern", PATTERNS)
 def test_other_methods_are_rejected(mine: Api, ids: dict[str, str], pattern: str) -> None:
-    path = f"/{pattern}".removeprefix("/v1").replace("<str:id>", "x")
+    path = f"/{pattern}".removeprefix("/v1").replace("<str:id>", "x").replace("<path:name>", "order.paid")
     real = {call.method for call in ALL if call.path.replace("{id}", "x") == path}
     real = real or ({"POST"} if path == "/receipts" else {"GET", "HEAD"})
     before = rows.snapshot()

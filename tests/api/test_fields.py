@@ -60,6 +60,7 @@ SUBSCRIPTION = {"event_type": "order.paid", "tenant_id": "a", "enabled": True}
 BODIES: dict[str, tuple[str, str, dict[str, Any]]] = {
     "EventCreate": ("POST", "/events", EVENT),
     "WebhookCreate": ("POST", "/webhooks", CREATE),
+    "WebhookUpdateOrCreate": ("POST", "/webhooks/update-or-create", {**CREATE, "external_id": "crm"}),
     "PatchedWebhookUpdate": ("PATCH", "/webhooks/{id}", UPDATE),
     "RotateSecret": ("POST", "/webhooks/{id}/rotate-secret", {"overlap_hours": 1, "secret": SECRET}),
     "PullRequest": ("POST", "/webhooks/{id}/pull", {"limit": 5}),

@@ -40,8 +40,10 @@ NEEDS = {
     "listEvents": {"view_event"},
     "getEvent": {"view_event"},
     "listEventTypes": {"view_endpoint"},
+    "listEventSamples": {"view_event"},
     "matchWebhooks": {"view_endpoint"},
     "createWebhook": {"add_endpoint", "view_event"},
+    "updateOrCreateWebhook": {"add_endpoint", "change_endpoint", "view_event"},
     "createPortalLink": {"change_endpoint", *VIEW_PERMISSIONS},
     "deletePortalLink": {"change_endpoint"},
     "listWebhooks": {"view_endpoint"},
@@ -120,7 +122,7 @@ def staff_api(tenants: None) -> Callable[..., Client]:
 def send(client: Client, call: Call) -> Any:
     ids = ids_of(rows.endpoint("a"))
     path = call.path.format(id=ids.get(call.noun, ""))
-    needs_owner = call.operation in ("createPortalLink", "createWebhook")
+    needs_owner = call.operation in ("createPortalLink", "createWebhook", "updateOrCreateWebhook")
     body = {**call.body, "tenant_id": "a"} if needs_owner else call.body
     return Api(client=client).send(call.method, path, body, call.media_type)
 

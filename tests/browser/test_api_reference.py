@@ -25,3 +25,14 @@ def test_operation_has_a_curl_example(inspector):
 def test_error_response_links_to_its_description(inspector, client):
     inspector.page.goto(client.get(f"{ROOT}/missing").json()["type"])
     expect(inspector.page.locator("#route_not_found")).to_be_in_viewport(timeout=TIMEOUT_SECONDS * 1000)
+
+
+def test_version_for_customers_has_the_product_name(inspector, configure):
+    configure(PRODUCT_NAME="Acme Pay")
+    page = inspector.page
+    for path, count in (("docs/", 1), ("docs/customers/", 0)):
+        page.goto(f"{ROOT}/{path}")
+        expect(page.locator("h1").first).to_contain_text("Acme Pay Webhooks API")
+        expect(page.locator('[id="operation/listEventSamples"]')).to_have_count(1)
+        expect(page.locator('[id="operation/createBroadcast"]')).to_have_count(count)
+    (PICTURES / "api-reference_customers.png").write_bytes(page.screenshot())

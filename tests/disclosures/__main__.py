@@ -49,6 +49,7 @@ def run_cell(options, users):
             installation.add_endpoints()
             installation.add_access()
             installation.emit_events()
+            installation.read_samples()
             installation.receive_from_provider()
             installation.cause_errors(webhooks)
             installation.report()

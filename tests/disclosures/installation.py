@@ -288,6 +288,14 @@ class Installation:
         with transaction.atomic():
             emit("order.paid", order, tenant="acme", deliver_at=timezone.now() + timedelta(days=1))
 
+    def read_samples(self):
+        """Samples have readers of their own, because they must show less than the same keys can read."""
+        for owner, scope in (("acme", "tenant:acme"), ("beta", "tenant:beta"), ("platform", "platform")):
+            headers = {"Authorization": f"Bearer {create_key(scope, 'webhooks:read')}"}
+            for name in ("order.paid", "order.payed", "ticket.created", "ticket.escalated"):
+                response = Client().get(f"/webhooks/v1/event-types/{name}/samples", headers=headers)
+                self.outputs.add(f"samples for {owner}", name, response.content)
+
     def receive_from_provider(self):
         @webhook_handler("github")
         def fail(webhook):

@@ -73,12 +73,16 @@ MARKERS = {
     "password hash": Marker(set()),
     # Another tenant's data.
     "acme's data": Marker(
-        {"receiver plain", "receiver platform", "acme user"}, _ACME_EVENTS | _ACME_RECEIVERS
+        {"receiver plain", "receiver platform", "acme user", "samples for acme", "samples for platform"},
+        _ACME_EVENTS | _ACME_RECEIVERS,
     ),
     "acme's endpoint": Marker(
         {"acme user"}, {*_ACME_ENDPOINTS, "email to acme", "email to ops", "receiver alerts"}
     ),
-    "beta's data": Marker({"receiver beta", *BETA}, {*_PLATFORM, "receiver platform"}),
+    "beta's data": Marker(
+        {"receiver beta", "samples for beta", *BETA},
+        {*_PLATFORM, "receiver platform", "samples for platform"},
+    ),
     "acme's existing row": Marker({"receiver header", "acme user"}, _ACME_EVENTS),
     "beta's existing row": Marker(set(), {"dump"}),
     "provider's data": Marker({"dump"}, _PLATFORM),

@@ -28,7 +28,7 @@ _WORDS = {
     "table": ["deliveries", "attempts"],
     "file_format": ["csv", "jsonl"],
     "app_label": ["webhooks_app"],
-    "name": ["ticket.escalated", "ticket.created"],
+    "name": ["ticket.escalated", "ticket.created", "order.paid", "order.payed"],
     "token": ["unknown"],
     "provider": ["github"],
     "tenant": ["acme"],
@@ -112,7 +112,7 @@ class Crawler:
                 self.ids[str(public_id).partition("_")[0]].append(public_id)
         paths = json.loads(Client().get("/webhooks/v1/openapi.json").content)["paths"]
         self.operations = {
-            "/webhooks" + path.replace("{id}", "%(id)s"): methods for path, methods in paths.items()
+            "/webhooks" + re.sub(r"{(\w+)}", r"%(\1)s", path): methods for path, methods in paths.items()
         }
 
     def run(self):

@@ -1,6 +1,7 @@
-"""Add an introduction, the error codes and curl examples to the OpenAPI document."""
+"""Add an introduction, error codes and curl examples to the OpenAPI document, and trim it for customers."""
 
 import json
+import re
 import shlex
 from collections.abc import Mapping
 from html import escape
@@ -9,6 +10,7 @@ from typing import Any, Final
 from ..pages.event_schemas import OPERATIONAL_TAG, PAYLOADS_TAG
 from .errors import ERROR_CATALOG
 from .parsers import MEDIA_TYPE as JSON
+from .schema import STAFF_NOTE
 
 _INTRODUCTION: Final = """
 
@@ -28,6 +30,42 @@ _ERRORS_INTRODUCTION: Final = """Errors are `application/problem+json` (RFC 9457
 `code`, and include the `request_id` when you contact the operator.
 
 """
+# These need platform scope or a permission that a customer's key does not get by default, or are for the
+# operator's own application.
+_OPERATOR_TAGS: Final = frozenset({"Portal", "Subscriptions"})
+_OPERATOR_OPERATIONS: Final = frozenset(
+    {"cancelEvent", "createBroadcast", "createErasure", "createEvent", "createEvents"}
+)
+_SCHEMA_REFERENCE: Final = re.compile(r'"#/components/schemas/([^"/]+)')
+
+
+def select_customer_operations(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of the document without what only operators and their staff can use."""
+    paths: dict[str, dict[str, Any]] = {}
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            if operation["operationId"] in _OPERATOR_OPERATIONS or _OPERATOR_TAGS & set(operation["tags"]):
+                continue
+            description = operation["description"].partition(STAFF_NOTE)[0].rstrip()
+            security: dict[str, Any] = {"security": [{"apiKey": []}]} if "security" in operation else {}
+            paths.setdefault(path, {})[method] = {**operation, "description": description, **security}
+    components = document["components"]
+    return {
+        **document,
+        "tags": [tag for tag in document["tags"] if tag["name"] not in _OPERATOR_TAGS],
+        "paths": paths,
+        "components": {
+            "schemas": _select_used_schemas(paths, components["schemas"]),
+            "securitySchemes": {"apiKey": components["securitySchemes"]["apiKey"]},
+        },
+    }
+
+
+def _select_used_schemas(paths: Mapping[str, Any], schemas: Mapping[str, Any]) -> dict[str, Any]:
+    used: dict[str, Any] = {}
+    while names := set(_SCHEMA_REFERENCE.findall(json.dumps([paths, used]))) - used.keys():
+        used |= {name: schemas[name] for name in names}
+    return dict(sorted(used.items()))
 
 
 def add_reference_content(document: Mapping[str, Any], *, has_event_types: bool) -> dict[str, Any]:
@@ -68,7 +106,8 @@ def _rank_path(item: tuple[str, Mapping[str, Any]]) -> tuple[bool, bool]:
 
 def _build_curl_command(method: str, path: str, operation: Mapping[str, Any]) -> str:
     method_option = "" if method == "get" else f"-X {method.upper()} "
-    lines = [f'curl {method_option}"$API_URL{path.replace("{id}", "$ID")}"']
+    path = path.replace("{id}", "$ID").replace("{name}", "order.paid")
+    lines = [f'curl {method_option}"$API_URL{path}"']
     if operation.get("security"):
         lines.append('-H "Authorization: Bearer $API_KEY"')
     if body := operation.get("requestBody", {}).get("content", {}).get(JSON):

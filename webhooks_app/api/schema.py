@@ -35,6 +35,8 @@ REPLAYED_HEADER: Final = "Idempotency-Replayed"
 MAX_IDEMPOTENCY_KEY_LENGTH: Final = 255
 # Printable ASCII without leading or trailing spaces.
 IDEMPOTENCY_KEY_PATTERN: Final = "[!-~](?:[ -~]{0,253}[!-~])?"
+# Starts the last sentence of an operation's description.
+STAFF_NOTE: Final = "Staff sessions require"
 
 # The Django permissions that a staff session needs by default, for each API permission.
 _STAFF_PERMISSIONS: Final = {
@@ -77,6 +79,7 @@ class Operation:
         alternate_response: The serializer of a second possible successful response.
         is_export: Whether a successful response is a CSV or JSON Lines file.
         status: The HTTP status of a successful response.
+        may_create: Whether the status is 201 instead if the action has created its object.
         errors: Error codes in addition to those that every operation can return.
         has_etag: Whether the action returns an ETag and supports conditional requests.
         is_expensive: Whether the action has its own rate limit in addition to the caller's.
@@ -94,6 +97,7 @@ class Operation:
     response: type[serializers.Serializer] | None = None
     alternate_response: type[serializers.Serializer] | None = None
     status: int = 200
+    may_create: bool = False
     errors: tuple[str, ...] = ()
     has_etag: bool = False
     is_export: bool = False
@@ -127,8 +131,7 @@ class Operation:
         summary, _, description = docstring.partition("\n")
         staff_names = ", ".join(f"`{name}`" for name in self.staff_permissions)
         requirements = (
-            f"Requires the permission `{self.permission}`. "
-            f"Staff sessions require {staff_names} in Django instead."
+            f"Requires the permission `{self.permission}`. {STAFF_NOTE} {staff_names} in Django instead."
         )
         return extend_schema(
             operation_id=self.id,
@@ -155,9 +158,10 @@ class Operation:
             text = "If none of these ETags matches, returns 412 and changes nothing. `*` matches any webhook."
             headers.append(_build_header("If-Match", str, text))
         if self.has_etag and http_method != "delete":
+            statuses = [self.status, 201] if self.may_create else [self.status]
             headers.append(
                 _build_header(
-                    "ETag", str, "Identifies the current version of the webhook.", response=[self.status]
+                    "ETag", str, "Identifies the current version of the webhook.", response=statuses
                 )
             )
         return headers
@@ -168,6 +172,8 @@ class Operation:
             name = f"{self.response.__name__}Or{self.alternate_response.__name__}"
             success = PolymorphicProxySerializer(name, [self.response, self.alternate_response], None)
         responses: dict[Any, Any] = {self.status: OpenApiResponse(success, description="Success.")}
+        if self.may_create:
+            responses[201] = OpenApiResponse(success, description="Created.")
         if self.is_export:
             file = OpenApiResponse({"type": "string"}, description="The file.")
             responses = {(self.status, media_type): file for media_type in MEDIA_TYPES.values()}
@@ -390,7 +396,7 @@ class Schema(AutoSchema):
 
 
 _TAGS: Final = {
-    "Events": "Create, list and retrieve events.",
+    "Events": "Work with events and their types.",
     "Webhooks": "Manage the URLs that events are sent to, for a tenant, a partner or the platform.",
     "Deliveries": "Inspect deliveries and their attempts, and retry or cancel them.",
     "Portal": "Give your customers access to the portal from your application.",
@@ -405,7 +411,7 @@ _SETTINGS: Final = {
     "TITLE": "Webhooks",
     # A generated client takes this version, and npm requires a semantic one.
     "VERSION": __version__.replace(".dev", "-dev"),
-    "DESCRIPTION": "Manage webhooks, send events and track their deliveries. Lists return the newest results "
+    "DESCRIPTION": "Manage webhooks, and track events and their deliveries. Lists return the newest results "
     "first. Responses may get new fields and enum values at any time; clients must ignore unknown ones.",
     "TAGS": [{"name": name, "description": text} for name, text in _TAGS.items()],
     "SCHEMA_PATH_PREFIX": "/v1",

@@ -67,6 +67,8 @@ VIEWS_BY_NAME: dict[str, View] = {
     "catalogue": EventCatalog.as_view(),
     "docs-redirect": redirect_to_docs,
     "docs": Docs.as_view(),
+    "customer-docs": Docs.as_view(for_customers=True),
+    "customer-openapi": OpenApi.as_view(for_customers=True),
     "docs-script": DocsScript.as_view(),
     "route-not-found": RouteNotFound.as_view(),
 }

@@ -90,6 +90,7 @@ def check_problem(response: HttpResponse) -> None:
 def check_documented(method: str, path: str, response: HttpResponse) -> None:
     """Assert that the response and its fields match the operation's OpenAPI description."""
     route = resolve(ROOT + path).route.removeprefix("webhooks").replace("<str:id>", "{id}")
+    route = route.replace("<path:name>", "{name}")
     operation = document()["paths"].get(f"/{route.lstrip('/')}", {}).get(method.lower())
     if operation is None:
         return

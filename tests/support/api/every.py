@@ -54,7 +54,7 @@ def calls() -> Iterator[Call]:
     """Yield every operation, once for each media type that it accepts."""
     for path, methods in authenticated_paths().items():
         for method, operation in methods.items():
-            route = path.removeprefix("/v1")
+            route = path.removeprefix("/v1").replace("{name}", "order.paid")
             bodies: Mapping[str, Any] = operation.get("requestBody", {}).get("content", {})
             for kind, media in bodies.items():
                 yield Call(operation["operationId"], method.upper(), route, media["example"], kind)

@@ -132,8 +132,8 @@ def list_personal_fields() -> list[str]:
 def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
     """Raise InvalidValue if the endpoint would receive a personal field that its owner has not acknowledged.
 
-    A new endpoint cannot receive personal fields, so that its owner sees the payloads without personal data
-    before opting in.
+    With `is_new`, the endpoint cannot receive personal fields, so that its owner sees the payloads without
+    personal data before opting in.
     """
     if not columns.keys() & {"events", *_HISTORY_FIELDS}:
         return

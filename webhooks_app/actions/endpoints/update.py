@@ -88,10 +88,15 @@ def retarget(
         "last_success_at": None,
         "tested_at": None,
     }
-    if conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none":
+    if must_verify_new_url():
         columns |= _require_verification(actor, endpoint, state, now)
     start_generation(actor, endpoint, state, columns, cause="url_changed", now=now)
     return {"old": _extract_host(endpoint.url), "new": target.host_names, "retargeted": has_pending}
+
+
+def must_verify_new_url() -> bool:
+    """Return whether a change of the URL disables an endpoint until a test succeeds."""
+    return conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none"
 
 
 def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None:

@@ -235,6 +235,17 @@ class EventTypes(serializers.Serializer):
     data = EventType(many=True)
 
 
+class EventSamples(serializers.Serializer):
+    """Recent events of one type, or else its example."""
+
+    is_example = serializers.BooleanField(help_text="Whether `data` holds an example instead of real events.")
+    data = serializers.ListField(
+        child=AnyField(),
+        help_text="Up to three request bodies in the `envelope` format, newest first. The list is empty if "
+        "there is neither an event nor an example.",
+    )
+
+
 class AuditQuery(TimeQuery):
     """Filters for the audit log."""
 

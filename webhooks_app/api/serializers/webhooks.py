@@ -243,8 +243,8 @@ class WebhookInput(StrictSerializer):
         choices=PAYLOAD_MODES,
         help_text="The data to send. `thin`, the default, sends all fields except those that the event "
         "type marks as personal. `snapshot` sends only the fields listed in `fields`. `fat` "
-        "sends what `thin` sends, plus the personal fields in `acknowledged_fields`, and you can "
-        "set it only in an update. These names do not mean the same as Stripe's thin and "
+        "sends what `thin` sends, plus the personal fields in `acknowledged_fields`, and you cannot "
+        "set it in `POST v1/webhooks`. These names do not mean the same as Stripe's thin and "
         "snapshot events.",
     )
     fields = Array(
@@ -262,7 +262,7 @@ class WebhookCreate(WebhookInput):
     `platform`.
     """
 
-    required_fields = ("events",)
+    required_fields: ClassVar[tuple[str, ...]] = ("events",)
     pull = Boolean(
         help_text="Set to true, instead of giving a `url`, if your consumer fetches the events. The operator "
         "must have turned on pull endpoints."
@@ -306,7 +306,35 @@ class WebhookCreate(WebhookInput):
         return fields
 
 
-class WebhookUpdate(WebhookInput):
+class WebhookChanges(WebhookInput):
+    """The fields of the requests that can update a webhook."""
+
+    acknowledged_fields = Array(
+        child=Text(max_length=MAX_PATH_LENGTH),
+        max_length=MAX_ACKNOWLEDGED,
+        example='["order.paid:customer.email"]',
+        help_text="The fields with personal data that you agree to receive, each as "
+        "`event_type:field_path`, such as `order.paid:customer.email`. You must list every "
+        "personal field that the webhook would send with its `payload_mode` and `fields`.",
+    )
+    retarget_pending = Boolean(
+        help_text="Whether to send pending deliveries to the new `url`. Without this option, you cannot "
+        "change the URL while deliveries are pending."
+    )
+
+
+class WebhookUpdateOrCreate(WebhookCreate, WebhookChanges):
+    """A webhook to create or update. An update ignores `secret`, `signing` and `from`."""
+
+    required_fields = ("events", "external_id")
+    external_id = Text(
+        max_length=MAX_EXTERNAL_ID_LENGTH,
+        help_text="Your ID for the webhook, which identifies it within its owner and environment.",
+    )
+    enabled = Boolean(help_text="Default: true for a new webhook. An existing webhook keeps its state.")
+
+
+class WebhookUpdate(WebhookChanges):
     """The fields to change; all others keep their values."""
 
     unknown_field_hints: ClassVar = {
@@ -328,19 +356,7 @@ class WebhookUpdate(WebhookInput):
         allow_blank=True,
         help_text="The https URL to send events to. It can be empty only for a pull endpoint.",
     )
-    acknowledged_fields = Array(
-        child=Text(max_length=MAX_PATH_LENGTH),
-        max_length=MAX_ACKNOWLEDGED,
-        example='["order.paid:customer.email"]',
-        help_text="The fields with personal data that you agree to receive, each as "
-        "`event_type:field_path`, such as `order.paid:customer.email`. You must list every "
-        "personal field that the webhook would send with its `payload_mode` and `fields`.",
-    )
     enabled = Boolean(help_text="Enabling a webhook also resets its failure count.")
-    retarget_pending = Boolean(
-        help_text="Whether to send pending deliveries to the new `url`. Without this option, you cannot "
-        "change the URL while deliveries are pending."
-    )
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Reject an update that contains no changes."""

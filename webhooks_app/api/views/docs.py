@@ -1,4 +1,4 @@
-"""The public OpenAPI document (/v1/openapi.json) and reference page (/v1/docs/).
+"""The public OpenAPI document (/v1/openapi.json) and reference page (/v1/docs/), also for customers.
 
 These URLs need no login, so each process renders their content only once. The *mount path* is the prefix
 under which the project includes the API. It is substituted after rendering, because a URL pattern with a
@@ -15,18 +15,18 @@ from django.template.backends.django import DjangoTemplates
 from django.utils.encoding import escape_uri_path
 from rest_framework.request import Request
 
+from ... import conf
 from ...destinations.published_types import publish_event_types
 from ...event_types import list_active_types
 from ...event_types.published import PublishedType
 from ...pages.event_schemas import build_webhooks_section
-from ..reference import add_reference_content
+from ..reference import add_reference_content, select_customer_operations
 from ..renderers import ApiRenderer, digest, is_unchanged
 from ..schema import document
 from .base import BaseView
 
 # Replaced with the API's mount path after rendering.
 _MOUNT_PATH_PLACEHOLDER: Final = "/PLACE-OF-THE-API"
-_OPENAPI_PATH: Final = "/v1/openapi.json"
 _PACKAGE_DIRECTORY: Final = Path(__file__).parents[2]
 # The policy allows inline styles and blob workers, because Redoc inserts its styles into the page and runs
 # its search in a web worker.
@@ -58,24 +58,27 @@ class PublicView(BaseView):
 class OpenApi(PublicView):
     """The OpenAPI document."""
 
+    for_customers = False
+
     def get(self, request: Request) -> HttpResponse:
         """Return the document with the API's mount path as its server URL."""
-        return self.respond(
-            _render_mounted_openapi(
-                publish_event_types(list_active_types(), self.language),
-                _get_mount_path(request, _OPENAPI_PATH),
-            ),
-            "application/json",
-        )
+        types = publish_event_types(list_active_types(), self.language)
+        mount_path = escape_uri_path(request.path).rpartition("/v1/")[0]
+        # Generated clients take their name from the title, so the complete document has a fixed one.
+        customer_title = _build_title() if self.for_customers else None
+        return self.respond(_render_mounted_openapi(types, mount_path, customer_title), "application/json")
 
 
 class Docs(PublicView):
     """The API reference in Redoc. It loads no external resources, so it works offline."""
 
+    for_customers = False
+
     def get(self, request: Request) -> HttpResponse:
         """Return the page."""
         self.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
-        return self.respond(_render_page(), "text/html; charset=utf-8")
+        page = _render_page(_build_title(), for_customers=self.for_customers)
+        return self.respond(page, "text/html; charset=utf-8")
 
 
 class DocsScript(PublicView):
@@ -86,26 +89,31 @@ class DocsScript(PublicView):
         return self.respond(_build_script(), "text/javascript; charset=utf-8")
 
 
-def _get_mount_path(request: Request, path: str) -> str:
-    return escape_uri_path(request.path).removesuffix(path)
+def _build_title() -> str:
+    return f"{conf.current().PRODUCT_NAME or ''} Webhooks".lstrip()
 
 
-@lru_cache(maxsize=2)
-def _render_mounted_openapi(types: EventTypes, mount_path: str) -> bytes:
-    return _render_openapi(types, has_mount_path=bool(mount_path)).replace(
+@lru_cache(maxsize=4)
+def _render_mounted_openapi(types: EventTypes, mount_path: str, customer_title: str | None) -> bytes:
+    return _render_openapi(types, customer_title, has_mount_path=bool(mount_path)).replace(
         _MOUNT_PATH_PLACEHOLDER.encode(), mount_path.encode()
     )
 
 
-@lru_cache(maxsize=8)
-def _render_openapi(types: EventTypes, *, has_mount_path: bool) -> bytes:
-    rendered: bytes = ApiRenderer().render(_document(types, has_mount_path=has_mount_path))
+@lru_cache(maxsize=16)
+def _render_openapi(types: EventTypes, customer_title: str | None, *, has_mount_path: bool) -> bytes:
+    rendered: bytes = ApiRenderer().render(_document(types, customer_title, has_mount_path=has_mount_path))
     return rendered
 
 
 @cache
-def _render_page() -> bytes:
-    return get_template_engine().get_template("webhooks_app/docs.html").render().encode()
+def _render_page(title: str, *, for_customers: bool) -> bytes:
+    context = {
+        "title": f"{title} API",
+        "docs_path": "../" if for_customers else "",
+        "document_url": "openapi.json" if for_customers else "../openapi.json",
+    }
+    return get_template_engine().get_template("webhooks_app/docs.html").render(context).encode()
 
 
 @cache
@@ -116,9 +124,12 @@ def _build_script() -> bytes:
     return bundle + b"\n" + (_PACKAGE_DIRECTORY / "static/webhooks_app/docs.js").read_bytes()
 
 
-def _document(types: EventTypes, *, has_mount_path: bool) -> dict[str, Any]:
+def _document(types: EventTypes, customer_title: str | None, *, has_mount_path: bool) -> dict[str, Any]:
     servers = {"servers": [{"url": _MOUNT_PATH_PLACEHOLDER}]} if has_mount_path else {}
-    base = add_reference_content(document(), has_event_types=bool(types))
+    base = document()
+    if customer_title is not None:
+        base = {**select_customer_operations(base), "info": {**base["info"], "title": customer_title}}
+    base = add_reference_content(base, has_event_types=bool(types))
     schemas = dict(base["components"]["schemas"])
     webhooks_section = build_webhooks_section(types, schemas)
     return {

@@ -19,15 +19,20 @@ from ...actions.deliveries.outbox_events import find_event
 from ...actions.deliveries.outcomes import STAFF_PERMISSIONS, list_outcomes
 from ...actions.deliveries.period_keys import EventKeys
 from ...actions.deliveries.periods import Period
+from ...actions.deliveries.samples import load_samples
 from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.events.envelope import max_input_bytes
+from ...core.events.type_names import from_url_name
 from ...core.json.numbers import loads_exact
+from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...db.keyset import Key, ScanLimiter, limit_scan, skip_other_periods
-from ...destinations.published_types import publish_event_types
-from ...event_types import list_active_types
+from ...destinations.published_types import publish_event_type, publish_event_types
+from ...event_types import get_event_type, list_active_types
 from ...models import Event
+from ...pages.event_schemas import OPERATIONAL_TYPES, envelope_example
 from .. import cloudevents
 from ..account_prefix import check_tenants
+from ..exceptions import ApiError
 from ..ingest import IngestResult, ingest, ingest_many
 from ..parsers import get_media_type
 from ..schema import Operation
@@ -265,12 +270,42 @@ class EventViewSet(ApiViewSet):
 
 @extend_schema(tags=["Events"])
 class EventTypeViewSet(ApiViewSet):
-    """List the registered event types."""
+    """List the registered event types, and samples of their events."""
 
     @Operation("listEventTypes", response=serializers.EventTypes)
     def list(self, request: Request) -> Response:
         """List event types."""
         return self.respond({"data": publish_event_types(list_active_types(), self.language)})
+
+    @Operation(
+        "listEventSamples",
+        staff_permissions=("view_event",),
+        response=serializers.EventSamples,
+        errors=("not_found",),
+        is_expensive=True,
+    )
+    @action(detail=False)
+    def samples(self, request: Request, name: str) -> Response:
+        """Get samples of an event type.
+
+        Returns your newest events of the type as a new webhook would receive them, without personal fields.
+        If you have no recent event, returns the type's example.
+        """
+        name = from_url_name(name)
+        if len(name) > MAX_PATTERN_LENGTH or not EVENT_TYPE.fullmatch(name):
+            raise ApiError("not_found")
+        bodies = load_samples(self.actor, name)
+        if extra_requests := sum(map(len, bodies)) // BYTES_PER_REQUEST:
+            CallerThrottle().count(self.request, self, extra_requests)
+        example = None if bodies else _find_example(name)
+        data = [example] if example else [loads_exact(body) for body in bodies]
+        return self.respond({"is_example": example is not None, "data": data})
+
+
+def _find_example(name: str) -> dict[str, Any] | None:
+    if event_type := get_event_type(name):
+        return envelope_example(publish_event_type(event_type))
+    return next((envelope_example(own) for own in OPERATIONAL_TYPES if own.name == name), None)
 
 
 def _limit_event_scan(

@@ -19,9 +19,10 @@ from ...actions.endpoints.keys import NewKeys, load_active_keys
 from ...actions.endpoints.lifecycle import delete_endpoint, dismiss_missed, pause, resume
 from ...actions.endpoints.preview import preview_filter
 from ...actions.endpoints.pull import rotate_token
-from ...actions.endpoints.register import register_endpoint
+from ...actions.endpoints.register import RegistrationResult, register_endpoint
 from ...actions.endpoints.secrets import expire_old_secrets, rotate_secret
 from ...actions.endpoints.update import update_endpoint
+from ...actions.endpoints.update_or_create import STAFF_PERMISSIONS, update_or_create_endpoint
 from ...conf.routing import reverse_url
 from ...core.matching.subscriptions import EventAttributes
 from ...db import transactions
@@ -72,23 +73,63 @@ class WebhookViewSet(ApiViewSet):
         The secret is returned only in this response. The webhook receives events that are created from now
         on. With `from: earliest`, it also receives the past events that are still stored.
         """
+        return self._respond_with_new_webhook(register_endpoint(self.actor, self._read_new_webhook()))
+
+    @Operation(
+        "updateOrCreateWebhook",
+        staff_permissions=STAFF_PERMISSIONS,
+        request=serializers.WebhookUpdateOrCreate,
+        response=responses.WebhookCreated,
+        may_create=True,
+        errors=(
+            "tenant_not_found",
+            "partner_not_found",
+            "webhook_not_found",
+            "webhook_limit_reached",
+            "deliveries_pending",
+            "conflict",
+        ),
+        has_etag=True,
+        is_expensive=True,
+        shown_once=frozenset({"secret", "pull_token"}),
+    )
+    @action(detail=False, methods=["post"])
+    def update_or_create(self, request: Request) -> Response:
+        """Update or create a webhook.
+
+        If the owner has no webhook with this `external_id` in the environment, creates one and returns 201
+        with its secret. Otherwise, changes the fields that you send and returns 200 without a secret.
+        Repeating the request changes nothing.
+        """
+        result = update_or_create_endpoint(self.actor, self._read_new_webhook())
+        if isinstance(result, RegistrationResult):
+            return self._respond_with_new_webhook(result)
+        endpoint = get_endpoint(self.actor, result.endpoint.public_id)
+        self.headers["ETag"] = compute_etag(endpoint)
+        return self.respond(endpoint, warnings=result.warnings)
+
+    def _read_new_webhook(self) -> dict[str, Any]:
         values = self.validated_data()
         # Under any URL, the action rejects a platform caller that neither names an owner nor sets `platform`.
         if self.actor.scope != "platform" or values.get("tenant_id") or values.get("partner_id"):
-            check_owner(request, values)
+            check_owner(self.request, values)
         values["earliest"] = values.pop("from", None) == serializers.EARLIEST
-        result = register_endpoint(self.actor, values)
+        return values
+
+    def _respond_with_new_webhook(self, result: RegistrationResult) -> Response:
         self.headers["ETag"] = compute_etag(result.endpoint)
         self.headers["Location"] = reverse_url(
-            "webhooks_app:webhook-detail", [result.endpoint.public_id], request=request
+            "webhooks_app:webhook-detail", [result.endpoint.public_id], request=self.request
         )
-        return self.respond(
+        response = self.respond(
             result.endpoint,
             same_url=result.same_url,
             warnings=result.warnings,
             **({"pull_token": result.pull_token} if result.pull_token else {}),
             **_serialize_new_keys(result.keys),
         )
+        response.status_code = 201
+        return response
 
     @Operation("getWebhook", response=responses.Webhook, errors=("webhook_not_found",), has_etag=True)
     def retrieve(self, request: Request, id: str) -> Response:
@@ -103,7 +144,7 @@ class WebhookViewSet(ApiViewSet):
         "updateWebhook",
         request=serializers.WebhookUpdate,
         response=responses.WebhookUpdated,
-        errors=("webhook_not_found", "deliveries_pending", "precondition_failed"),
+        errors=("webhook_not_found", "deliveries_pending", "precondition_failed", "webhook_limit_reached"),
         has_etag=True,
     )
     def partial_update(self, request: Request, id: str) -> Response:

@@ -1,5 +1,5 @@
 // Start Redoc on the API reference page.
-(() => {
+(async () => {
   const font = { fontFamily: "system-ui, sans-serif" };
   const options = {
     sanitize: true,
@@ -28,5 +28,12 @@
     (document.getElementById(anchor) ?? document.getElementById(`operation/${anchor}`))?.scrollIntoView();
 
   document.documentElement.lang = "en";
-  Redoc.init("../openapi.json", options, document.getElementById("reference"), scrollToAnchor);
+  const reference = document.getElementById("reference");
+  try {
+    const specification = await (await fetch(document.getElementById("document").href)).json();
+    specification.info.title = document.title;
+    Redoc.init(specification, options, reference, scrollToAnchor);
+  } catch {
+    reference.textContent = "The OpenAPI document could not be loaded. Reload the page to try again.";
+  }
 })();

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from django.db.models.signals import post_save
+from django.utils import timezone
 
 from tests.support.commands import run
 from tests.support.net.receiver import Receiver
@@ -213,6 +214,14 @@ def test_dry_run_predicts_limits_and_duplicates(load: Any, network: Any):
         assert "line 3 (a.customer.com): it duplicates line 2" in result.out
         assert "line 5 (c.customer.com): its owner has reached the limit of 2" in result.out
         assert Endpoint.objects.count() == AuditEntry.objects.count() == count
+
+
+def test_endpoint_that_is_gone_leaves_room(load: Any, network: Any):
+    network(MAX_ENDPOINTS=1)
+    for host in "ab":
+        load(f"url,events\nhttps://{host}.customer.com,*\n", "--platform", "--generate-secrets")
+        EndpointState.objects.update(enabled=False, disabled_reason="gone", disabled_at=timezone.now())
+    assert Endpoint.objects.count() == 2
 
 
 def test_interrupted_import_continues(load: Any):

@@ -202,7 +202,8 @@ def test_api(endpoint, api, monkeypatch, scope):
     assert len(pages) > 10
     # A payload is never shown if it may be past its retention period.
     assert list_failures(monkeypatch, key.client, omit_access_check(pages, scope), **key.headers) == {
-        (f"{ROOT}/events/ID", "retention_days", 503)
+        (f"{ROOT}/events/ID", "retention_days", 503),
+        (f"{ROOT}/event-types/order.paid/samples", "retention_days", 503),
     }
 
 

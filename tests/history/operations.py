@@ -28,6 +28,7 @@ UNMEASURED = {
         "api * subscription-*",
         "api GET asyncapi",
         "api GET catalogue",
+        "api GET customer-*",
         "api GET docs*",
         "api GET event-type-list",
         "api GET jwks",

@@ -155,11 +155,21 @@ _API_ROWS = [
     get("acme", API + "/deliveries/{delivery}"),
     get("acme", API + "/attempts/{attempt}"),
     get("acme", API + "/jobs/{job}"),
+    *(
+        get(caller, f"{API}/event-types/{name}/samples")
+        for caller in ("platform", "acme")
+        for name in ("order.paid", "never.emitted")
+    ),
 ]
 _API_CHANGES = [
     post("acme", API + "/events", {"type": "order.paid", "data": {}}),
     post("acme", API + "/events/batch", {"events": [{"type": "order.paid", "data": {}}]}),
     post("acme", API + "/webhooks", {"url": "https://new.hooks.test/", "events": ["*"]}),
+    post(
+        "acme",
+        API + "/webhooks/update-or-create",
+        {"url": "https://new.hooks.test/", "events": ["*"], "external_id": "crm"},
+    ),
     post("acme", API + "/erasures", {"identity_id": "order-1"}),
     post("acme", API + "/erasures", {"identity_id": "order-1", "confirm": True}, job="erase"),
     post("acme", API + "/webhooks/match", {"type": "order.paid"}),

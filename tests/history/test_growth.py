@@ -37,6 +37,7 @@ LIMITS = {
     "actions.deliveries.newest.MAX_MERGED_OWNERS": 20,
     "actions.deliveries.missed_counts.MAX_EXAMINED_EVENTS": 200,
     "actions.deliveries.missed_counts.MAX_SCANNED_EVENTS": 200,
+    "actions.deliveries.samples.MAX_SCANNED_EVENTS": 200,
     "actions.endpoints.preview.MAX_SCANNED_EVENTS": 200,
     "actions.jobs.retry_now.MAX_INLINE_DELIVERIES": 10,
     "admin.base.MAX_COUNTED_ROWS": 200,

@@ -168,7 +168,7 @@ def try_request(client, url, body, media_type):
         created = read_owners() - before
         # An audit entry reveals an operation that writes to none of the other tables.
         owners = {owner for table, _, owner in created if table != "auditentry" or len(created) == 1}
-        if external_id := response.json().get("external_id"):
+        if url.endswith("aws-trust-policy") and (external_id := response.json().get("external_id")):
             accounts = [(None, None), ("a", None), ("c", None), (None, "p"), (None, "q")]
             owners = {ids[0] or ids[1] for ids in accounts if get_external_id(*ids) == external_id}
         transaction.set_rollback(True)

@@ -50,6 +50,7 @@ def test_api(endpoint, api, mine):
         1,
     ]
     assert (Event.objects.count(), mine.get("/events").json()["data"]) == (2, [])
+    assert "evt_" not in mine.get("/event-types/tag.added/samples").text
 
 
 def test_portal(endpoint, visitor):

@@ -53,6 +53,7 @@ def _select_candidates(recent: QuerySet[Event], draft: Endpoint, now: datetime) 
         cancelled_at=None,
         erased_at=None,
         replay_of=None,
+        backfill_endpoint_id=None,
     )
     return rows.defer("body").order_by("-occurred_at", "-pk")[:MAX_CANDIDATES]
 

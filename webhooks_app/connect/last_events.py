@@ -163,18 +163,20 @@ def find_earlier_states(participants: Participants, rows: set[ConnectedRow]) -> 
             )
 
 
-def follows_shared_write(participants: Participants, row: ConnectedRow) -> bool:
-    """Return whether a row's known state was read after a write through an anchor, which it can include."""
+def lacks_earlier_state(participants: Participants, row: ConnectedRow) -> bool:
+    """Return whether a row may not have been read before the transaction's writes through anchors."""
     if not row.binding.compares_states:
-        return False
+        return True  # Nothing records when its state was read.
     with participants.activate(row):
         last = find_last_entry(row.binding, row.pk, participants.using)
-    return last is not None and (last.follows_shared_write or participants.find_deletion(row) is not None)
+    return last is None or last.follows_shared_write or participants.find_deletion(row) is not None
 
 
 def _restore_state(row: ConnectedRow, writes: Collection[SharedWrite], using: str) -> None:
     """Let the changes of a row that has no event start from its state before `writes`."""
     binding, pk, _ = row
+    if not binding.compares_states and moves.get_earlier_state(binding, pk, using):
+        return  # The stored row can include its own move.
     known = EXCLUDED if binding.condition and find_last_entry(binding, pk, using) is None else None
     stored = load_row(binding.model, pk, using)
     own_writes = [write for write in writes if write.change.binding is binding]

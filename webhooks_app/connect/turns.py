@@ -437,5 +437,10 @@ class Turn:
         if shared_rows.has_writes(self._using):
             # Another transaction can have attached these without an event.
             contended = [row for row, key in keys.items() if key in self._held.contended]
-            rows.update(row for row in contended if last_events.follows_shared_write(participants, row))
+            rows.update(
+                row
+                for row in contended
+                if (row.binding.compares_states or row.binding in bindings)
+                and last_events.lacks_earlier_state(participants, row)
+            )
         last_events.find_earlier_states(participants, rows - reported)

@@ -19,7 +19,7 @@ from webhooks_app.connect import outbox, turns
 from webhooks_app.connect.changes import flush
 from webhooks_app.models import OutboxEntry, RowLock
 
-from .configurations import Configuration
+from .configurations import OPTIONS, Configuration
 from .mirror import Mirror
 from .models import Customer, InternalOrder, Order, Product, Tag
 from .shop import change, create_order, create_shop, load
@@ -490,8 +490,17 @@ def test_counter_of_a_concurrent_event_is_locked_before_the_anchors(schedule):
     assert f'''unnest('{{"{shop.regions[1].pk}","{shop.regions[2].pk}"}}''' in first
 
 
-@pytest.mark.parametrize("option", ["changes", "condition"])
-@pytest.mark.parametrize("write", ["line", "deletion"])
+def attach_without_an_event(shop, customer, option):
+    if option == "condition":
+        shop.order = create_order(customer)
+    elif option == "changes":
+        change(shop.order, customer=customer)
+    else:
+        Order.objects.update(customer=customer)
+
+
+@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("write", ["line", "deletion", "move"])
 def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(schedule, option, write):
     """The row's state then includes the write to its customer, which receivers do not know of."""
     schedule.connect(Configuration(option=option), lambda order: {"id": order.pk})
@@ -500,11 +509,47 @@ def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(sch
     customer = Customer.objects.create(organization=shop.organizations[0], name=name)
     (writer,) = schedule.begin(1)
     writer.write(change, customer, organization=shop.organizations[1], name="a")
-    if option == "condition":
-        shop.order = create_order(customer)
-    else:
-        change(shop.order, customer=customer)
-    writer.write(load(shop.order).lines.create if write == "line" else load(shop.order).delete)
+    attach_without_an_event(shop, customer, option)
+    order = load(shop.order)
+    writes = {
+        "line": order.lines.create,
+        "deletion": order.delete,
+        "move": lambda: change(order, customer=shop.customers[1]),
+    }
+    writer.write(writes[write])
     writer.commit()
     schedule.mirror = Mirror(tolerates_deletions=option == "condition")
+    if (option, write) == ("condition", "move"):  # The row arrives as `updated`, as the manual says.
+        schedule.mirror.receive()
+        schedule.mirror.wrong_events.clear()
+    schedule.check()
+
+
+@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("write", ["save", "update"])
+def test_row_that_is_attached_without_an_event_during_the_write(schedule, option, write):
+    """The lookup after the statement finds the row, whose earlier state has not been read."""
+    schedule.connect(Configuration(option=option), lambda order: {"id": order.pk})
+    shop = create_shop()
+    name = "c" if option == "condition" else ""
+    customer = Customer.objects.create(organization=shop.organizations[0], name=name)
+    values = {"organization": shop.organizations[1], "name": "a"}
+    (writer,) = schedule.begin(1)
+
+    def pause_before_the_update(execute, sql, *arguments):
+        if sql.startswith("UPDATE"):
+            writer.pause()
+        return execute(sql, *arguments)
+
+    def move():
+        with connection.execute_wrapper(pause_before_the_update):
+            if write == "save":
+                change(customer, **values)
+            else:
+                Customer.objects.filter(pk=customer.pk).update(**values)
+
+    writer.write(move)
+    attach_without_an_event(shop, customer, option)
+    writer.resume()
+    writer.commit()
     schedule.check()

@@ -288,6 +288,7 @@ def test_jobs(mine: Api) -> None:
         "done": 0,
         "skipped": 0,
         "superseded": 0,
+        "failed": 0,
         "remaining": 7,
         "wait_reason": "queued",
         "tenant_id": endpoint.tenant_id,

@@ -68,6 +68,8 @@ NEEDS = {
     "testWebhook": {"change_endpoint"},
     "replayWebhook": {"change_endpoint"},
     "recoverWebhook": {"change_endpoint"},
+    "backfillWebhook": {"change_endpoint"},
+    "countWebhookBackfill": {"change_endpoint"},
     "listMissedEvents": {"view_endpoint"},
     "previewWebhookFilter": {"change_endpoint", "view_event"},
     "dismissMissedEvents": {"change_endpoint"},

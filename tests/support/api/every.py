@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from django.utils import timezone
 
 from tests.support.api import rows
 from webhooks_app.actions.access.portal_links import create_link
+from webhooks_app.actions.jobs import backfill
 from webhooks_app.api.routes import ROUTES_BY_NAME
 from webhooks_app.api.schema import Operation, document
 from webhooks_app.api.urls import router
@@ -81,7 +83,9 @@ def ids_of(endpoint: Endpoint) -> dict[str, str]:
 
 
 def call_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Stub the operations that send a request synchronously or need an outbox entry or a pull endpoint."""
+    """Stub the operations that send a request, or need an outbox entry, a pull endpoint or a model."""
+    source = SimpleNamespace(label="shop.Order", event_type="order.created", count=lambda *_: 1)
+    monkeypatch.setattr(backfill, "list_sources", lambda _: [source])
     monkeypatch.setattr(events, "cancel_delayed_event", lambda *_: timezone.now())
     monkeypatch.setattr(webhooks, "send_test", lambda _, endpoint, **__: rows.attempt(endpoint))
     monkeypatch.setattr(webhooks, "rotate_token", lambda *_: "whpull_token")

@@ -177,6 +177,8 @@ def try_request(client, url, body, media_type):
 
 
 def set_owner(body, owner):
+    if isinstance(body, str):  # A backfill's `events` are names.
+        return body
     if isinstance(body, list):
         return [set_owner(event, owner) for event in body]
     if list(body) == ["events"]:

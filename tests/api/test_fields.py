@@ -70,6 +70,7 @@ BODIES: dict[str, tuple[str, str, dict[str, Any]]] = {
     "TestWebhook": ("POST", "/webhooks/{id}/test", {"forged": True}),
     "Replay": ("POST", "/webhooks/{id}/replay", REPLAY),
     "Recover": ("POST", "/webhooks/{id}/recover", {"since": EVENT["occurred_at"]}),
+    "Backfill": ("POST", "/webhooks/{id}/backfill", {"events": ["order.created"]}),
     "BulkRetry": ("POST", "/deliveries/bulk-retry", {**REPLAY, "error": "dns", "event_type": "order.paid"}),
     "PortalLinkCreate": (
         "POST",

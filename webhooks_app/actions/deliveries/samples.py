@@ -4,11 +4,13 @@ from datetime import datetime
 from itertools import islice
 from typing import Final
 
+from django.db import connections
 from django.db.models import Q, QuerySet
 
 from ... import conf
 from ...core import formats
 from ...db import transactions
+from ...db.tenancy import load_retention
 from ...destinations.payload import get_visible_event
 from ...models import Endpoint, Event
 from ...pipeline.events.payloads import read_payloads
@@ -17,6 +19,7 @@ from ..access.quotas import limit_query_time
 from ..access.visible import require_event_access
 from ..endpoints.owner import resolve_owner
 from .eligible import EligibleEvents, has_payload
+from .filtering import PayloadsUnavailable
 
 MAX_SAMPLES: Final = 3
 MAX_SCANNED_EVENTS: Final = 5_000
@@ -33,7 +36,7 @@ def load_samples(actor: Actor, event_type: str) -> list[bytes]:
     require_event_access(actor, [event_type])
     owner = resolve_owner(actor, None, None)
     draft = Endpoint(events=[event_type], environment=actor.environment or "live", **owner)
-    eligible = EligibleEvents(draft, transactions.db_now())
+    eligible = EligibleEvents(draft, transactions.db_now(), retention=load_retention(keep_on_error=True))
     with limit_query_time(actor, error_field=""):
         candidates = list(_select_candidates(_select_recent(draft, eligible), draft, eligible.now))
     bodies = (_load_body(event) for event in candidates if eligible.accepts(event))
@@ -69,9 +72,11 @@ def _select_recent(draft: Endpoint, eligible: EligibleEvents) -> QuerySet[Event]
 
 
 def _load_body(event: Event) -> bytes | None:
-    """Return the event's envelope, or None if a worker could not send it now either."""
-    payload = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
-    if payload is None or payload.body is None or payload.is_undecodable:
+    """Return the event's envelope, or None if it can no longer be sent. Raise if it cannot be read now."""
+    payload = read_payloads(conf.current().DATABASE, [event.pk], with_cancelled=True).get(event.pk)
+    if payload is None and (not event.outbox_alias or event.outbox_alias in connections):
+        raise PayloadsUnavailable("the events' payloads are temporarily unavailable")
+    if payload is None or payload.body is None or payload.is_undecodable or payload.is_cancelled:
         return None
     stored = formats.Event(payload.body, attributes=payload.attributes)
     try:

@@ -30,6 +30,7 @@ def paths(endpoint: Endpoint) -> dict[str, str]:
         "resend": rows.delivery(endpoint).public_id,
         "tested": rows.attempt(endpoint).public_id,
         "recovery": rows.job(endpoint).public_id,
+        "backfill_progress": rows.job(endpoint, kind="backfill", state="succeeded").public_id,
     }
     results = {}
     others = ("enter", "export", "consumer")  # Not pages, or only for pull endpoints.

@@ -16,7 +16,7 @@ from tests.support.actions.builders import OPERATOR, make_endpoint
 from tests.support.actions.erasing import find_in_databases, gone_on
 from tests.support.api import rows
 from tests.support.api.client import Api
-from tests.support.api.every import ALL, HOSTS
+from tests.support.api.every import ALL, HOSTS, offer_backfill
 from tests.support.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
 from tests.support.pipeline.receiver import Receiver, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
@@ -175,7 +175,8 @@ def check_afterwards(receiver: Echoing, endpoints: list[Endpoint]) -> None:
 
 
 @pytest.mark.slow
-def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[..., None], settings: Any):
+def test_no_api_operation_keeps_a_copy(receiver, network, settings, monkeypatch):
+    offer_backfill(monkeypatch)
     settings.MIDDLEWARE = []  # These tests run without Django's own apps.
     settings.ROOT_URLCONF = (
         path("portal/", include("webhooks_app.portal.urls")),

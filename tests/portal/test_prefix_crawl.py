@@ -10,6 +10,7 @@ from django.urls import resolve
 from django.utils import timezone
 
 from tests.support.api import rows
+from tests.support.api.every import offer_backfill
 from tests.support.net.receiver import Receiver
 from tests.support.pages import organizations
 from webhooks_app import event_types
@@ -164,7 +165,8 @@ class Crawler:
         return {resolve(urlsplit(url).path).url_name for _, url, _, _ in requests}
 
 
-def test_nothing_leaves_its_organization(client, receiver):
+def test_nothing_leaves_its_organization(client, receiver, monkeypatch):
+    offer_backfill(monkeypatch, "order.paid")
     before = {slug: read_rows(slug) for slug in SLUGS}
     since = f"{timezone.localtime():%Y-%m-%d}T00:00"
     typed = {"url": f"http://x.hooks.test:{receiver.port}/alpha/new", "since": since}
@@ -179,6 +181,7 @@ def test_nothing_leaves_its_organization(client, receiver):
     visited = manager.list_routes("get") | manager.list_routes("post")
     assert visited == {pattern.name for pattern in urlpatterns} - {"enter"}
     posted = {"add", "settings", "secret", "consumer", "recover", "replay", "resend", "example", "act"}
+    posted |= {"backfill", "backfill_progress"}
     assert posted | {"deliveries", "webhook", "recovery", "expire_secret"} == manager.list_routes("post")
     assert any("page=2" in url for _, url, _, _ in manager.requests)
     assert Endpoint.objects.filter(tenant_id="t-alpha", url__endswith="/alpha/new").exists()

@@ -16,6 +16,7 @@ from webhooks_app.api.schema import Operation, document
 from webhooks_app.api.urls import router
 from webhooks_app.api.views import deliveries, events, pull, webhooks
 from webhooks_app.models import Endpoint
+from webhooks_app.pipeline.emitting.backfills import ReadRows
 
 # These require a key with platform scope.
 PLATFORM = {"broadcasts", "subscriptions"}
@@ -82,10 +83,23 @@ def ids_of(endpoint: Endpoint) -> dict[str, str]:
     }
 
 
+def offer_backfill(monkeypatch: pytest.MonkeyPatch, event_type: str = "order.created") -> None:
+    """Stub a connected model that has one row to count, and none left to send."""
+    source = SimpleNamespace(
+        label="shop.Order",
+        event_type=event_type,
+        live_types=[event_type],
+        serves=lambda _: True,
+        count=lambda *_: 1,
+        list_keys=lambda *_: [],
+        read=lambda *_: ReadRows(),
+    )
+    monkeypatch.setattr(backfill, "connections", {"order": SimpleNamespace(backfill=source)})
+
+
 def call_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     """Stub the operations that send a request, or need an outbox entry, a pull endpoint or a model."""
-    source = SimpleNamespace(label="shop.Order", event_type="order.created", count=lambda *_: 1)
-    monkeypatch.setattr(backfill, "list_sources", lambda _: [source])
+    offer_backfill(monkeypatch)
     monkeypatch.setattr(events, "cancel_delayed_event", lambda *_: timezone.now())
     monkeypatch.setattr(webhooks, "send_test", lambda _, endpoint, **__: rows.attempt(endpoint))
     monkeypatch.setattr(webhooks, "rotate_token", lambda *_: "whpull_token")

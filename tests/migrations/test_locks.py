@@ -11,8 +11,11 @@ from .statements import collected, harmful
 # Empty tables may be locked.
 FIRST = 1
 DROPPED = re.compile("DROP (TABLE|INDEX|CONSTRAINT)")
-# This locks only the rows of canceled events.
-EXPIRES_CANCELLED = re.compile(r'UPDATE \S+ SET "expires_at" = \S+ WHERE \S+"cancelled_at" IS NOT NULL')
+# These lock only the rows of canceled events, and the jobs of one kind.
+LOCKS_FEW_ROWS = re.compile(
+    r'UPDATE \S+ SET "expires_at" = \S+ WHERE \S+"cancelled_at" IS NOT NULL'
+    r'|DELETE FROM "webhooks_app_job" WHERE \S+"kind" = %s'
+)
 EVENT = 'ALTER TABLE "webhooks_app_event"'
 
 
@@ -36,7 +39,7 @@ def test_reversing_does_not_block_except_to_drop_objects(postgres: Database):
             postgres.migrate(name)
         # Dropping a table, an index or a constraint changes only the catalog.
         others = [each for each in harmful(statements) if not DROPPED.search(each)]
-        assert [each for each in others if not EXPIRES_CANCELLED.fullmatch(each)] == [], name
+        assert [each for each in others if not LOCKS_FEW_ROWS.fullmatch(each)] == [], name
 
 
 @pytest.mark.parametrize(

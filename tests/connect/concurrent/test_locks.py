@@ -553,3 +553,16 @@ def test_row_that_is_attached_without_an_event_during_the_write(schedule, option
     writer.resume()
     writer.commit()
     schedule.check()
+
+
+@pytest.mark.parametrize("shape", ["orders", "addresses"])
+def test_late_row_meets_the_condition_only_after_the_save_of_its_customer(schedule, shape):
+    """With the addresses, `related` covers every column of a customer instead of naming some."""
+    schedule.connect(Configuration(shape, "condition"))
+    customer = Customer.objects.create(organization=create_shop().organizations[0], name="c")
+    (writer,) = schedule.begin(1)
+    customer.name = "a"
+    writer.write(customer.save)
+    create_order(customer)
+    writer.commit()
+    schedule.check()

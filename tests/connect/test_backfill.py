@@ -4,9 +4,11 @@ import json
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
+from uuid import uuid4
 
 import pytest
-from django.db import DatabaseError, connection, transaction
+from django.contrib.auth.models import Group
+from django.db import DatabaseError, OperationalError, connection, transaction
 from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, together
@@ -24,6 +26,7 @@ from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.actions.jobs import backfill_steps
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.erase import erase
+from webhooks_app.db.dialect import postgresql
 from webhooks_app.exceptions import ConfigurationError, Conflict, InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry, RateBucket
 from webhooks_app.worker import inline
@@ -136,6 +139,16 @@ def test_each_format_has_the_mark(endpoint, receiver, body_format, place):
     assert marks == ["true", "null"]
 
 
+@pytest.mark.parametrize("chat", ["slack", "discord", "teams"])
+def test_chat_message_has_the_mark(endpoint, receiver, chat):
+    connect_orders()
+    endpoints.update(endpoint, format=chat)
+    create_orders("a")
+    endpoints.backfill(endpoint)
+    (message,) = receive(receiver)
+    assert " · backfill" in json.dumps(message, ensure_ascii=False)
+
+
 def test_rules_of_a_live_event_apply(endpoint, receiver, configure):
     configure(REDACT={"created": {"card": "drop"}})
     event_type("created", personal=["email"])
@@ -206,6 +219,15 @@ def test_tenant_that_comes_from_the_request(endpoint, receiver, select):
     create_orders("x", tenant=2)
     endpoints.backfill(endpoint)
     assert [(body["tenant_id"], body["data"]["name"]) for body in receive(receiver)] == [("1", "a")]
+
+
+@pytest.mark.parametrize("line_count", [1, 2, 3, 4])
+def test_function_that_repeats_rows_sends_each_once(endpoint, receiver, small_batches, line_count):
+    connect_orders(backfill=lambda tenant_id: Order.objects.filter(total=tenant_id, line__name="x"))
+    orders = create_orders("abcdef")
+    Line.objects.bulk_create(Line(order=order, name="x") for order in orders * line_count)
+    endpoints.backfill(endpoint)
+    assert receive_names(receiver) == list("abcdef")
 
 
 @pytest.mark.parametrize("tenant", [lambda order: order.total, lambda _: "2"])
@@ -285,7 +307,14 @@ def hide_failure_in_sql():
         raise ValueError from error
 
 
-@pytest.mark.parametrize("fail", [fail_in_python, fail_in_sql, hide_failure_in_sql, object])
+def ignore_failure_in_sql():
+    with suppress(ValueError):
+        hide_failure_in_sql()
+
+
+@pytest.mark.parametrize(
+    "fail", [fail_in_python, fail_in_sql, hide_failure_in_sql, ignore_failure_in_sql, object]
+)
 def test_row_that_fails_is_counted_and_logged(endpoint, receiver, caplog, fail):
     connect_orders(
         lambda order: {"name": fail() if order.name == "bad" else order.name, "lines": order.lines.count()}
@@ -411,6 +440,27 @@ def test_erasure_covers_stored_read_and_unread_rows(endpoint, receiver, small_ba
     assert (finished(job).params, job.payload) == ({}, None)
 
 
+@pytest.mark.pg
+def test_erasure_does_not_wait_for_a_cancellation_that_never_commits(endpoint, monkeypatch):
+    monkeypatch.setattr(postgresql, "LOCK_TIMEOUT", "20ms")
+    connect_orders()
+    create_orders("a")
+    job = endpoints.backfill(endpoint)
+    with transaction.atomic():
+        cancel_job(OPERATOR, job)
+        (error,) = together(lambda: erase(OPERATOR, tenant_id="1"))
+    assert isinstance(error, OperationalError)
+
+
+@pytest.mark.django_db(databases=["default", "second"], transaction=True)
+def test_function_can_select_rows_of_another_database(endpoint, receiver):
+    for alias in ("default", "second"):
+        Group.objects.using(alias).create(pk=1, name=alias)
+    connect(serialize, Group, tenant=lambda _: "1", backfill=lambda _: Group.objects.using("second"))
+    endpoints.backfill(endpoint)
+    assert receive_names(receiver) == ["second"]
+
+
 @pytest.mark.django_db(databases=["default", "second"], transaction=True)
 def test_withdrawal_covers_a_delivery_database_without_an_outbox(receiver, configure):
     configure(DATABASE="second", OUTBOX_DATABASES=["default"], EMIT_DATABASE="default")
@@ -455,6 +505,26 @@ def test_backfill_precedes_the_event_of_a_long_transaction(endpoint, receiver, m
         together(lambda: finished(job))
     bodies = sorted(receive(receiver), key=lambda body: body["occurred_at"])
     assert [body["data"]["name"] for body in bodies] == ["old", "new"]
+
+
+@pytest.mark.pg
+def test_row_only_fills_a_gap_while_another_role_writes(endpoint, receiver):
+    """PostgreSQL does not tell an ordinary role when that transaction began."""
+    connect_orders()
+    create_orders("a")
+    job = endpoints.backfill(endpoint)
+    role = f"reader_{uuid4().hex}"
+
+    def run_as_ordinary_role():
+        with connection.cursor() as cursor:
+            cursor.execute(f"CREATE ROLE {role} IN ROLE pg_read_all_data, pg_write_all_data; SET ROLE {role}")
+            finished(job)
+            cursor.execute(f"RESET ROLE; DROP ROLE {role}")
+
+    with transaction.atomic():
+        Coupon.objects.create()
+        assert together(run_as_ordinary_role) == [None]
+    assert [body["occurred_at"] for body in receive(receiver)] == ["1970-01-01T00:00:00.000Z"]
 
 
 @pytest.mark.pg

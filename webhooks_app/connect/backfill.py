@@ -18,7 +18,7 @@ from django.db import Error, connections, router, transaction
 from django.db.models import Exists, F, Model, OuterRef, QuerySet
 from django.utils import timezone
 
-from ..conf import InvalidSetting, current
+from ..conf import current
 from ..core.counts import LowerBound
 from ..db.broken_transactions import is_broken
 from ..db.drivers import execute_directly
@@ -30,13 +30,12 @@ from ..pipeline.emitting.emit import build_attributes, serialize
 from ..pipeline.emitting.sequences import with_subclasses
 from ..pipeline.emitting.validation import clean_tenant
 from ..runtime.ids import new_id
-from .attributes import NO_ATTRIBUTES
 from .bindings import CREATED, UPDATED, Binding, registry
 from .contexts import capture_variables, run_with_variables
 from .counters import list_joins
 from .instances import build_key_filters, load_row, read_ahead, set_loaded_rows_aside
 from .recipients import ignores_row, keep_recipients, list_ambient_arguments, read_without_row
-from .snapshots import Occasion, suppress_serializer_errors, take_snapshot
+from .snapshots import FATAL_ERRORS, read_stored_rows, serialize_stored_row, suppress_serializer_errors
 
 type RowSelector = Callable[[str], QuerySet[Any] | AbstractContextManager[QuerySet[Any]]]
 
@@ -113,14 +112,14 @@ class ModelSource:
         return LowerBound(limit) if count > limit else count
 
     def list_keys(self, audience: Audience, after: RowKey | None, limit: int) -> list[RowKey]:
-        """Return the next keys, in order."""
+        """Return the next keys, in order. A join in the project's queryset can repeat a key."""
         names = [key.attname for key in self._model._meta.pk_fields]
         # PostgreSQL has no index with this order, so it cannot scan other tenants' rows by primary key.
         order = [F(name).asc(nulls_first=True if audience.tenant_id else None) for name in names]
         with self._open(audience) as rows:
             following = rows.filter(pk__gt=self._parse_key(after)) if after else rows
-            keys = dict.fromkeys(following.order_by(*order).values_list(*names)[:limit])
-        return [list(map(_format_value, key)) for key in keys]
+            keys = following.order_by(*order).values_list(*names)[:limit]
+            return [tuple(map(_format_value, key)) for key in keys]
 
     def read(self, audience: Audience, keys: Sequence[RowKey]) -> ReadRows:
         """Serialize at least the first of these rows, and as many more as fit into a batch."""
@@ -206,34 +205,25 @@ class ModelSource:
         *,
         occurred_at: datetime,
     ) -> None:
-        model = self._model
-        deadline = time.monotonic() + MAX_BATCH_SECONDS
-        size = 0
-        filters = build_key_filters(model, pks, rows.db)
+        model, using = self._model, rows.db
+        filters = build_key_filters(model, pks, using)
         selected = {pk for keys in filters for pk in rows.filter(keys).values_list("pk", flat=True)}
-        with read_ahead(model, selected, rows.db, joins=list_joins(registry[model])):
-            for pk in pks:
-                result.count += 1
-                try:
-                    if pk in selected and (event := self._serialize(pk, rows.db, audience, occurred_at)):
-                        result.events.append(event)
-                        size += sum(map(len, event.parts))
-                except InvalidSetting:
-                    raise
-                except Exception as error:  # One row must not stop the others.
-                    result.errors[str(pk)] = error
-                    if isinstance(error, Error):
-                        raise
-                if size > MAX_BATCH_BYTES or time.monotonic() > deadline or is_broken(connections[rows.db]):
-                    return
+
+        def serialize_if_selected(pk: Any) -> RowEvent | None:
+            return self._serialize(pk, using, audience, occurred_at) if pk in selected else None
+
+        with read_ahead(model, selected, using, joins=list_joins(registry[model])):
+            try:
+                with read_stored_rows(using):
+                    _fill_batch(result, pks, serialize_if_selected, connections[using])
+            except Error as error:
+                result.errors[str(pks[result.count - 1])] = error
+                raise
 
     def _serialize(self, pk: Any, using: str, audience: Audience, occurred_at: datetime) -> RowEvent | None:
         if (row := load_row(self._model, pk, using)) is None:
             return None
-        draft = take_snapshot(
-            self._binding, row, using, [self.event_type], attributes=NO_ATTRIBUTES, occasion=Occasion.OTHER
-        ).draft
-        if draft is None:
+        if (draft := serialize_stored_row(self._binding, row, using, self.event_type)) is None:
             return None
         if audience.tenant_id not in (None, draft.tenant_id):
             raise ConfigurationError(
@@ -245,6 +235,30 @@ class ModelSource:
         event = RowEvent(event_id, draft, serialize(event_id, draft, current()), build_attributes(draft))
         draft.data = None  # It can refer to the row, and to all that its serializer has loaded.
         return event
+
+
+def _fill_batch(
+    result: ReadRows, pks: list[Any], serialize_row: Callable[[Any], RowEvent | None], connection: Any
+) -> None:
+    """Add rows until the batch is full, or one of them breaks the transaction. That row is left out."""
+    deadline = time.monotonic() + MAX_BATCH_SECONDS
+    size = 0
+    for pk in pks:
+        result.count += 1
+        event = None
+        try:
+            event = serialize_row(pk)
+        except FATAL_ERRORS:
+            raise
+        except Exception as error:  # One row must not stop the others.
+            result.errors[str(pk)] = error
+        if is_broken(connection):
+            return
+        if event:
+            result.events.append(event)
+            size += sum(map(len, event.parts))
+        if size > MAX_BATCH_BYTES or time.monotonic() > deadline:
+            return
 
 
 def _hides_rows(model: type[Model]) -> bool:

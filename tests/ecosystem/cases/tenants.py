@@ -1,6 +1,7 @@
 """django-tenants keeps each tenant's rows in a schema, so different rows have the same primary key."""
 
 import json
+from contextlib import contextmanager
 from itertools import cycle
 
 from django.db import connection, models, transaction
@@ -11,7 +12,8 @@ import webhooks_app
 from tests.ecosystem.project import database
 from tests.ecosystem.project.case import Case, Row, load, save
 from tests.ecosystem.project.delivering import deliver_all, receive
-from webhooks_app.models import RowLock
+from webhooks_app.models import Endpoint, RowLock
+from webhooks_app.worker import inline
 
 SCHEMAS = ("a", "b")
 
@@ -141,9 +143,32 @@ def check_current_code():
         serializer=lambda order: {"name": order.name},
         subject=lambda order: f"order/{order.pk}",
         related=["lines"],
+        tenant=lambda _: connection.schema_name,
+        backfill=select_orders,
     )
     check_debouncing()
     check_deferred_transaction()
+    check_backfill()
+
+
+@contextmanager
+def select_orders(schema):
+    with schema_context(schema):
+        yield Order.objects.all()
+
+
+def check_backfill():
+    """An endpoint gets the row of its own schema, although the other one has the same key."""
+    database.clear()
+    create_silently()
+    with webhooks_app.suppress_model_events():
+        visit(rename)
+    with receive(["order.*"], tenant="b") as receiver:
+        webhooks_app.endpoints.backfill(Endpoint.objects.get(tenant_id="b"))
+        inline.run_jobs()
+        deliver_all()
+    sent = [json.loads(body)["data"] for _, body in receiver.requests_by_name["in"]]
+    assert sent == [{"name": "in b"}], sent
 
 
 def check_deferred_transaction():

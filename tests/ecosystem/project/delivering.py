@@ -17,7 +17,7 @@ TIMEOUT_SECONDS = 60
 
 @contextmanager
 def receive(event_types, **options):
-    """Create a platform endpoint with the path `in`, and yield its receiver."""
+    """Create an endpoint with the path `in`, and yield its receiver. The default owner is the platform."""
     with Receiver(status=204, keep_alive=False) as receiver:
         network = {
             "REQUIRE_HTTPS": False,
@@ -27,7 +27,7 @@ def receive(event_types, **options):
         }
         with override_settings(WEBHOOKS=settings.WEBHOOKS | network):
             url = f"http://hooks.customer.com:{receiver.port}/in"
-            webhooks_app.create_endpoint(url, event_types, platform=True, **options)
+            webhooks_app.create_endpoint(url, event_types, platform="tenant" not in options, **options)
             yield receiver
 
 

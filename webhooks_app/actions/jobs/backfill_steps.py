@@ -19,13 +19,13 @@ from ...core.matching.channels import split_channels
 from ...core.matching.ordering import ordering_owner
 from ...core.matching.subscriptions import NONE, EventAttributes, get_ordering_group, is_subscribed
 from ...db.tenancy import load_partner_ids
-from ...db.transactions import Tx, atomic_with_client_timeouts, open_cursor
+from ...db.transactions import Tx, open_cursor, run_transaction
 from ...exceptions import QuotaExceeded
 from ...models import Delivery, Endpoint, Event, Job
 from ...models.delivery import BULK, ORDERED
 from ...pipeline.deliveries import requeue
 from ...pipeline.deliveries.requeue import QueueItem
-from ...pipeline.emitting.backfills import RowEvent, RowKey, Source, store_events
+from ...pipeline.emitting.backfills import Audience, RowEvent, RowKey, Source, store_events
 from ...pipeline.emitting.emit import Draft
 from ...pipeline.emitting.quotas import ROW_BYTES
 from ...pipeline.events.filters import FilterInput, load_filter
@@ -35,11 +35,14 @@ from ..access.quotas import charge
 from ..deliveries.cancel import select_pending
 from ..retention.erase_criteria import Criteria, matches_draft
 from .backfill import get_audience, list_sources
-from .job import ACTIVE_STATES, BATCH_SIZE, BatchResult, JobBatch, get_job_endpoint
+from .job import ACTIVE_STATES, BatchResult, JobBatch, get_job_endpoint
 from .queue_batch import lock_orderings
+from .rows import save_params
 
 logger = logging.getLogger("webhooks_app.jobs")
 
+# A batch takes about 40 statements, whatever its size.
+BATCH_SIZE = 1_000
 # Listing keys reads all of a tenant's remaining rows, so the job keeps this many for its next batches.
 MAX_KEPT_KEYS = 10_000
 # The job waits while this many deliveries have not been tried. New events overtake them, unless the endpoint
@@ -51,11 +54,24 @@ _ERASED: Final = "erased"
 
 
 class _Position(NamedTuple):
-    """The index of the job's current model, the last key that was listed, and the keys left to read."""
+    """The index of the current model, its listed keys that are left, and the last one if more can follow."""
 
     model: int = 0
     after: RowKey | None = None
     keys: Sequence[RowKey] = ()
+
+    def list_keys(self, source: Source, audience: Audience) -> _Position:
+        """Return the position with the next keys, if it has none left."""
+        if self.keys:
+            return self
+        keys = source.list_keys(audience, self.after, MAX_KEPT_KEYS)
+        after = keys[-1] if len(keys) == MAX_KEPT_KEYS else None
+        return _Position(self.model, after, list(dict.fromkeys(keys)))
+
+    def advance(self, count: int) -> _Position:
+        """Return the position after `count` more rows."""
+        keys = self.keys[count:]
+        return self._replace(keys=keys) if keys or self.after else _Position(self.model + 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,16 +97,17 @@ class BackfillSteps:
     def find_batch(self, job: Job) -> JobBatch:
         """Serialize the next rows."""
         endpoint = get_job_endpoint(job)
-        position = _Position(*json.loads(bytes(job.payload or b"[]")))
-        if endpoint is None or position.model >= len(job.params["models"]):
+        if endpoint is None:
             return JobBatch((), job.cursor, is_last=True)
         size = _measure_room(endpoint)
         if not size:
             return JobBatch((), job.cursor, is_last=False)
+        position = _Position(*json.loads(bytes(job.payload or b"[]")))
         source = _get_source(endpoint, job.params["models"][position.model])
-        keys = position.keys or source.list_keys(get_audience(endpoint), position.after, MAX_KEPT_KEYS)
+        position = position.list_keys(source, get_audience(endpoint))
         last_event_pk = Event.objects.aggregate(last=Max("pk", default=0))["last"]
-        read = source.read(get_audience(endpoint), keys[:size])
+        read = source.read(get_audience(endpoint), position.keys[:size])
+        position = position.advance(read.count)
         if read.errors:
             logger.error(
                 "Backfill %s skips these rows of %s, which could not be serialized: %s",
@@ -105,11 +122,9 @@ class BackfillSteps:
         return _BackfillBatch(
             events,
             job.cursor + 1,
-            is_last=False,
+            is_last=position.model == len(job.params["models"]),
             skipped=read.count - len(events),
-            position=_Position(position.model, keys[-1], keys[read.count :])
-            if keys
-            else _Position(position.model + 1),
+            position=position,
             failed=len(read.errors),
             partners=partners,
             last_event_pk=last_event_pk,
@@ -119,7 +134,7 @@ class BackfillSteps:
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch. If the endpoint is disabled or the quota is used up, stop the job."""
         endpoint_id = job.endpoint_id or 0
-        if batch.is_last or endpoint_id not in (orderings := lock_orderings(tx, [endpoint_id])):
+        if endpoint_id not in (orderings := lock_orderings(tx, [endpoint_id])):
             return BatchResult()
         if (ordering := orderings[endpoint_id]) is None:
             return BatchResult(error="webhook_disabled")
@@ -145,17 +160,20 @@ class BackfillSteps:
 def exclude_from_backfills(criteria: Criteria) -> None:
     """Keep the unfinished backfills from sending the rows that meet an erasure's criteria.
 
-    The lock waits for a batch that is being stored, so the erasure covers that batch's events.
+    The lock waits for a batch that is being stored, so the erasure covers that batch's events. The wait is
+    limited, because a project's transaction that cancels the job can stay open.
     """
     if "event_ids" in criteria:
         return
     jobs = Job.objects.filter(kind=Job.Kind.BACKFILL, state__in=ACTIVE_STATES)
     if "tenant_id" in criteria:
         jobs = jobs.filter(Q(tenant_id=criteria["tenant_id"]) | Q(tenant_id=None))
-    with atomic_with_client_timeouts(conf.current().DATABASE):
+
+    def add_criteria(tx: Tx) -> None:
         for pk, params in jobs.select_for_update(no_key=True).order_by("pk").values_list("pk", "params"):
-            erased = [*params.get(_ERASED, ()), dict(criteria)]
-            Job.objects.filter(pk=pk).update(params={**params, _ERASED: erased})
+            save_params(tx, pk, {**params, _ERASED: [*params.get(_ERASED, ()), dict(criteria)]})
+
+    run_transaction(conf.current().DATABASE, add_criteria)
 
 
 def _measure_room(endpoint: Endpoint) -> int:

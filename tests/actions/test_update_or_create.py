@@ -112,6 +112,49 @@ def test_only_an_explicit_value_enables_an_endpoint():
     assert save(enabled=True).endpoint.state.enabled
 
 
+def test_endpoint_that_stays_gone_is_reported(caplog):
+    save()
+    EndpointState.objects.update(enabled=False, disabled_reason="gone", disabled_at=timezone.now())
+    save(enabled=False)
+    assert caplog.messages == []
+    save(url=f"{URL}/new")
+    assert "stays disabled" in caplog.text
+
+
+SECRET = "whsec_" + "Ab1" * 14 + "8="
+OTHER_SECRET = "whsec_" + "Cd2" * 14 + "8="
+KEY_OPTIONS = [
+    ({"secret": SECRET}, {"secret": OTHER_SECRET}),
+    ({"secret": SECRET}, {"secret": "not a secret"}),
+    ({"secret": "t" * 32, "signing": ["sha256"]}, {"secret": "u" * 32}),
+    ({"secret": "whsk_" + "Ab1" * 14 + "8="}, {"secret": "whsk_" + "Cd2" * 14 + "8="}),
+    ({"existing_secrets": [SECRET, OTHER_SECRET]}, {"existing_secrets": ["whsec_" + "Ef3" * 14 + "8="]}),
+    ({"signing": ["v1a", "v1"]}, {"signing": ["v1a"]}),
+]
+
+
+@pytest.mark.parametrize(("options", "changes"), KEY_OPTIONS)
+def test_ignored_keys_are_reported_if_they_differ(caplog, options, changes):
+    save(**options)
+    caplog.clear()
+    save(**options)
+    save()
+    assert caplog.messages == []
+    save(**options | changes)
+    (message,) = caplog.messages
+    assert f"`{next(iter(changes))}` was ignored" in message
+    assert AuditEntry.objects.count() == 1
+
+
+def test_secret_is_reported_after_its_rotation(caplog):
+    endpoints.rotate(save(secret=SECRET).endpoint, secret=OTHER_SECRET)
+    caplog.clear()
+    save(secret=OTHER_SECRET)
+    assert caplog.messages == []
+    save(secret=SECRET)
+    assert "`secret` was ignored" in caplog.text
+
+
 def test_personal_fields_need_one_call_and_an_opt_in():
     for options in ({}, {"acknowledged_fields": ["order.paid:phone"]}, {"acknowledged_fields": "email"}):
         with pytest.raises(InvalidRequest, match="acknowledged_fields"):

@@ -1,22 +1,24 @@
 """Create the endpoint with an external ID, or update it if it exists. A repeated call changes nothing."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from ... import conf
 from ...core.secrets.encryption import EncryptionError
-from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header
+from ...core.signing.keys import encode_stored_key
+from ...core.validation import InvalidValue
+from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
 from ...exceptions import Conflict, InvalidRequest, NotFound
 from ...models import Endpoint, EndpointState
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.visible import require_event_access
-from . import chat
+from . import chat, keys
 from .declarations import FIELDS, clean_fields, trim_fields
 from .fields import ErrorCollector, clean_external_id
 from .formats import LATEST, SNAPSHOT
-from .owner import select_sibling_endpoints
+from .owner import GONE, select_sibling_endpoints
 from .register import RegistrationResult, build_draft, register_endpoint
 from .update import RECIPIENT_FIELDS, UpdateResult, must_verify_new_url, update_endpoint
 from .url_verification import is_unverified
@@ -24,6 +26,10 @@ from .url_verification import is_unverified
 STAFF_PERMISSIONS: Final = ("add_endpoint", "change_endpoint", "view_event")
 # A call starts again if a concurrent one has created, changed or deleted the endpoint since its lookup.
 MAX_TRIES: Final = 10
+GONE_WARNING: Final = (
+    "The endpoint stays disabled, because its receiver ended it with a 410 response. To receive events "
+    "again, set enabled to true."
+)
 
 
 class _Outdated(Exception):
@@ -34,7 +40,7 @@ def update_or_create_endpoint(actor: Actor, values: Mapping[str, Any]) -> Regist
     """Give these values to the endpoint that has their `external_id`, owner and environment.
 
     `values` has the fields of `register_endpoint()` and of `update_endpoint()`, whose exceptions apply. An
-    update ignores the secrets, signature schemes and starting point of a new endpoint.
+    update ignores the starting point, secrets and signature schemes, and warns if the keys differ.
     """
     require(actor, WEBHOOKS_MANAGE)
     require_django_permissions(actor, STAFF_PERMISSIONS)
@@ -76,7 +82,38 @@ def _update(actor: Actor, endpoint: Endpoint, values: Mapping[str, Any]) -> Upda
         for name, value in values.items()
         if name in FIELDS and not FIELDS[name].update_error and not _is_in_effect(endpoint, name, values)
     }
-    return update_endpoint(actor, endpoint, changes, check=partial(_check_unchanged, endpoint))
+    updated = update_endpoint(actor, endpoint, changes, check=partial(_check_unchanged, endpoint))
+    warnings = [
+        f"`{name}` was ignored, and the endpoint signs with another value. To apply it, rotate the secret."
+        for name in _find_ignored_key_options(endpoint, values)
+    ]
+    stays_gone = endpoint.state.disabled_reason == GONE and "enabled" not in values
+    if stays_gone and EndpointState.objects.filter(pk=endpoint.pk, disabled_reason=GONE).exists():
+        warnings.append(GONE_WARNING)
+    return UpdateResult(updated.endpoint, [*updated.warnings, *warnings])
+
+
+def _find_ignored_key_options(endpoint: Endpoint, values: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the options that differ from the current keys, which only a rotation can change."""
+    for name in ("secret", "existing_secrets", "signing"):
+        if values.get(name) is not None and not _matches_current_keys(endpoint, name, values[name]):
+            yield name
+
+
+def _matches_current_keys(endpoint: Endpoint, name: str, value: object) -> bool:
+    current = list(endpoint.secrets.filter(expires_at=None))
+    schemes = keys.get_current_schemes(current)
+    try:
+        if name == "signing":
+            return set(keys.clean_signing(value)) == set(schemes)
+        if name == "secret":
+            key = keys.parse_supplied_key(value, schemes)
+        else:
+            key = keys.parse_existing_secrets(value, schemes)[-1]
+        texts = [decrypt_secret(endpoint.public_id, row.version, row.sealed) for row in current]
+    except InvalidValue, EncryptionError:
+        return False
+    return key is not None and encode_stored_key(key) in texts
 
 
 def _check_unchanged(compared: Endpoint, current: Endpoint, state: EndpointState) -> None:

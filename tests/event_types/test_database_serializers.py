@@ -8,6 +8,7 @@ import sys
 import pytest
 from django.contrib.auth.models import Group
 from django.core.checks import run_checks
+from django.core.management import call_command
 from django.db import connection, transaction
 from rest_framework import serializers
 
@@ -91,7 +92,7 @@ def test_missing_table_is_reported_only_where_a_schema_is_needed(tmp_path):
     ("mistake", "expected"),
     [({"personal": ["colour"]}, "include colour"), ({"example": {"id": "7"}}, "does not match")],
 )
-def test_mistake_fails_the_checks_but_not_a_write(caplog, mistake, expected):
+def test_mistake_is_reported_and_does_not_stop_a_write(tmp_path, caplog, mistake, expected):
     create_table()
     register_tickets(**mistake)
     connect_tickets()
@@ -100,8 +101,18 @@ def test_mistake_fails_the_checks_but_not_a_write(caplog, mistake, expected):
     assert OutboxEntry.objects.count() == 1
     assert expected in caplog.text
     (message,) = list_messages()
-    assert "E019" in message
+    assert "W026" in message
     assert expected in message
+    assert expected in run("webhooks_schemas", "lock", str(tmp_path / "lock.json")).fault
+
+
+def test_missing_row_does_not_stop_the_command_that_adds_it():
+    create_table()
+    register_tickets(personal=["passport"])
+    call_command("check", tags=["webhooks"])
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO custom_field VALUES ('passport')")
+    assert list_messages() == []
 
 
 def test_event_keeps_its_protection_without_the_schema():

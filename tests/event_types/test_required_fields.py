@@ -3,6 +3,7 @@
 import json
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Literal
 
 import pydantic
 import pytest
@@ -260,6 +261,32 @@ def test_example_gets_the_fields_that_have_defaults(get_examples):
     event_type("order.paid", schema=Order, example={"id": 7, "line": {}})
     expected = {"id": 7, "line": {"quantity": 1}, "status": "example", "model": {"quantity": 1}}
     assert get_examples("order.paid") == [expected] * 5
+
+
+class Card(pydantic.BaseModel):
+    kind: Literal["card"] = "card"
+    brand: str = "visa"
+
+
+class Transfer(pydantic.BaseModel):
+    kind: Literal["transfer"] = "transfer"
+    country: str = pydantic.Field("DE", pattern="^[A-Z]{2}$")
+
+
+class Payment(pydantic.BaseModel):
+    id: int
+    method: Card | Transfer | None = None
+    lines: dict[str, LineModel] = {}
+    refunds: list[Payment] = []
+
+
+@pytest.mark.parametrize(
+    "given", [{"method": {"kind": "transfer"}}, {"lines": {"tea": {}}}, {"refunds": [{"id": 8}]}], ids=str
+)
+def test_example_with_omitted_defaults_is_kept(get_examples, given):
+    example = {"id": 7, **given}
+    event_type("payment.made", schema=Payment, example=example)
+    assert get_examples("payment.made") == [Payment(**example).model_dump()] * 5
 
 
 @pytest.mark.parametrize("serializer", [GroupSerializer, ClosedGroup])

@@ -12,11 +12,12 @@ from typing import Any, Final
 from ..core.events.field_names import is_covered
 from ..core.events.payload import HASH, Rules, apply_rules
 from ..core.json.strict_json import encode_unchecked
-from ..core.schemas.examples import build_example, complete_example, is_expandable
+from ..core.schemas.examples import build_example, is_expandable
 from ..core.schemas.formats import intersect_formats, remove_unsatisfied_formats
 from ..core.schemas.large_fields import allow_omitted_fields
 from ..core.schemas.withheld import apply_rules_to_schema
 from . import EventType
+from .completion import complete_example
 from .schemas import Schema, build_published_schema, build_schema
 
 # Examples can be public, so they do not show a hash that was computed with the project's key.
@@ -86,8 +87,13 @@ def find_valid_example(event_type: EventType) -> Any:
     example = {} if event_type.example is None else event_type.example
     if event_type.find_schema_error(example) is None:
         return example
-    made_up = build_example(event_type.normalized_schema)
-    candidates: tuple[Any, ...] = (complete_example(example, made_up), made_up, {})
+    schema = event_type.normalized_schema
+    completed = [
+        complete_example(event_type.name, example, schema, use_defaults=use_defaults)
+        for use_defaults in (True, False)
+        if event_type.example is not None
+    ]
+    candidates: tuple[Any, ...] = (*completed, build_example(schema), {})
     return next((data for data in candidates if event_type.find_schema_error(data) is None), None)
 
 

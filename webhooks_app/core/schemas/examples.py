@@ -83,15 +83,6 @@ def build_example(root: Schema) -> Any:
     return _build([_Part(root, (ROOT,))], root)
 
 
-def complete_example(example: Any, made_up: Any) -> Any:
-    """Return example data with the fields that only `made_up`, a result of `build_example()`, has."""
-    if isinstance(example, list) and isinstance(made_up, list) and made_up:
-        return [complete_example(item, made_up[0]) for item in example]
-    if not (isinstance(example, dict) and isinstance(made_up, dict)):
-        return example
-    return made_up | {name: complete_example(value, made_up.get(name)) for name, value in example.items()}
-
-
 def _build(parts: Sequence[_Part], root: Schema) -> Any:
     """Return a value that fits all of these schemas. Recursion ends with an omission, null or `[]`."""
     parts = [expanded for part in parts for expanded in _expand(part, root)]

@@ -100,8 +100,8 @@ def test_mistake_is_reported_and_does_not_stop_a_write(tmp_path, caplog, mistake
         Group.objects.create(name="a")
     assert OutboxEntry.objects.count() == 1
     assert expected in caplog.text
-    (message,) = list_messages()
-    assert "W026" in message
+    (message,) = list_messages(is_deployment=True)
+    assert "E019" in message
     assert expected in message
     assert expected in run("webhooks_schemas", "lock", str(tmp_path / "lock.json")).fault
 
@@ -112,7 +112,7 @@ def test_missing_row_does_not_stop_the_command_that_adds_it():
     call_command("check", tags=["webhooks"])
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO custom_field VALUES ('passport')")
-    assert list_messages() == []
+    assert list_messages(is_deployment=True) == []
 
 
 def test_event_keeps_its_protection_without_the_schema():

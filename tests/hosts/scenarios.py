@@ -47,6 +47,12 @@ def deliver(host: Host, item: str) -> str:
     return recorded()[0]
 
 
+def run_job(host: Host, action: str, body: dict) -> None:
+    api = api_client(host)
+    job = api.post(f"{API}/webhooks/{host.endpoint_id}/{action}", json=body, expect=202).json()
+    host.wait_for(lambda: api.get(f"{API}/jobs/{job['id']}").json()["finished_at"])
+
+
 class Scenarios:
     @pytest.fixture(autouse=True)
     def no_exception_is_logged(self, host: Host) -> Iterator[None]:
@@ -83,6 +89,13 @@ class Scenarios:
         assert first == repeated
         host.wait_for(lambda: host.list_events("/api", created.json()["secret"]))
 
+    def test_backfill_sends_an_existing_order(self, host: Host):
+        place_order(host, "existing")
+        host.wait_for(lambda: host.received("order.created", "existing"))
+        run_job(host, "backfill", {})
+        host.wait_for(lambda: len(host.received("order.created", "existing")) > 1)
+        assert [event.get("backfill") for event in host.received("order.created", "existing")] == [None, True]
+
     def test_portal_resends_a_delivery(self, host: Host):
         page = f"{PORTAL}/deliveries/{deliver(host, 'resent')}/"
         assert "thanks" in portal_client(host).submit(page, {}, to=f"{page}resend/").text
@@ -106,9 +119,9 @@ class Scenarios:
         clients = {"admin": admin_client(host), "api": api_client(host), "portal": portal_client(host)}
         deliver(host, "listed")
         send_github_webhook(host, "listed")
-        api, since = clients["api"], {"since": an_hour_ago()}
-        job = api.post(f"{API}/webhooks/{host.endpoint_id}/recover", json=since, expect=202)
-        host.wait_for(lambda: api.get(f"{API}/jobs/{job.json()['id']}").json()["finished_at"])
+        since = {"since": an_hour_ago()}
+        run_job(host, "recover", since)
+        run_job(host, "backfill", {})
 
         pages, failures, static_files = json.loads(host.manage("list_pages")), {}, set()
         for area, name, path in pages:

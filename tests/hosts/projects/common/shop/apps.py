@@ -1,3 +1,4 @@
+from contextlib import ExitStack, contextmanager
 from importlib.util import find_spec
 
 from django.apps import AppConfig
@@ -7,6 +8,15 @@ from django.db import transaction
 
 class ShopConfig(AppConfig):
     name = "shop"
+
+    @contextmanager
+    def select_orders(self, tenant_id):
+        with ExitStack() as stack:
+            if self.apps.is_installed("django_tenants"):
+                from django_tenants.utils import schema_context
+
+                stack.enter_context(schema_context(tenant_id))
+            yield self.get_model("Order").objects.all()
 
     def ready(self):
         from webhooks_app import connect_model, emit, event_type
@@ -21,6 +31,7 @@ class ShopConfig(AppConfig):
             events={"created": "order.created"},
             serializer=lambda order: {"item": order.item},
             tenant=lambda order: "acme",
+            backfill=self.select_orders,
         )
 
         @webhook_handler("github", "push")

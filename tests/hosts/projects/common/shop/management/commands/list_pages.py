@@ -15,11 +15,11 @@ ID_MODELS = {
     "delivery": "Delivery",
     "event": "Event",
     "job": "Job",
-    "recovery": "Job",
     "resend": "Delivery",
     "subscription": "TopicSubscription",
     "tested": "Attempt",
 }
+JOB_KINDS = {"backfill_progress": "backfill", "recovery": "recover"}
 AREAS = {"admin": "admin", "webhooks_app": "api", "webhooks_portal": "portal"}
 # A portal link works only once, so the tests open it themselves.
 NOT_PAGES = {None, "enter", "route-not-found"}
@@ -34,13 +34,15 @@ def routes(resolver, namespaces=(), area=None):
             yield area, namespaces, entry
 
 
-def first(model_name):
-    return apps.get_model("webhooks_app", model_name).objects.earliest("pk")
+def first(model_name, **filters):
+    return apps.get_model("webhooks_app", model_name).objects.filter(**filters).earliest("pk")
 
 
 def values(area, name, parameter):
     if parameter == "object_id":
         return [first(name.split("_")[2]).pk]
+    if name in JOB_KINDS:
+        return [first("Job", kind=JOB_KINDS[name]).public_id]
     if parameter == "id":
         return [first(ID_MODELS.get(name.split("-")[0], "Endpoint")).public_id]
     if parameter == "endpoint_id":

@@ -112,7 +112,7 @@ def test_healthy_database_is_only_migrated(project: Project, start: str) -> None
         ("0057", None, f'DROP TABLE "{STATES}"', "does not exist", f"Restored the table {STATES}"),
         ("0057", None, f'ALTER TABLE "new__{STATES}"', None, "Created the index webhooks_state_alarm"),
         ("0057", None, 'DROP TABLE "webhooks_app_statistic"', "does not exist", "Created the index"),
-        ("0046", None, 'DROP TABLE "webhooks_app_job"', "does not exist", "Created the index"),
+        ("0046", None, 'DROP TABLE "webhooks_app_job"', "does not exist", "Restored the table"),
         ("0058", "0057", f'DROP TABLE "{STATES}"', "does not exist", f"Restored the table {STATES}"),
     ],
 )

@@ -12,6 +12,7 @@ from tests.e2e.host_tasks import HOLD
 from tests.e2e.invariants import check
 from tests.e2e.processes import ProcessError
 from tests.support.net.receiver import Reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", pytest.param("solo", marks=pytest.mark.chaos)])
@@ -29,7 +30,8 @@ def test_deploy_in_the_middle_of_a_batch(stage, pool):
     # An idle worker would have exited by now, but this one must wait for its requests.
     assert not wait_until(lambda: not worker.running, seconds=1.5)
     release.set()
-    assert worker.wait(30) == 0
+    # If a task ends during the shutdown, Celery's pool process can wait 30 seconds for its result to be read.
+    assert worker.wait(TIMEOUT_SECONDS) == 0
     recorded = stage.value("SELECT count(*) FROM webhooks_app_attempt WHERE status = 'succeeded'")
     leases = stage.value("SELECT count(*) FROM webhooks_app_delivery WHERE lease_token IS NOT NULL")
     assert (recorded, leases) == (8, 0)

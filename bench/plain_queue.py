@@ -30,17 +30,20 @@ class _MessageSerializer(serializers.ModelSerializer):
         fields = ("id", "body", "due_at")
 
 
-class _QueueView(APIView):
+class QueueView(APIView):
+    """A view that authenticates a queue's token."""
+
     authentication_classes = ()
 
     def get_messages(self, request: Request) -> Any:
+        """Return the caller's unfinished messages, or raise PermissionDenied."""
         queue = Queue.objects.filter(token=request.headers["Authorization"].removeprefix("Bearer ")).first()
         if queue is None:
             raise PermissionDenied
         return QueuedMessage.objects.filter(queue=queue, is_done=False)
 
 
-class _Pull(_QueueView):
+class _Pull(QueueView):
     def post(self, request: Request) -> Response:
         now = timezone.now()
         due = self.get_messages(request).filter(due_at__lte=now).order_by("pk")
@@ -50,7 +53,7 @@ class _Pull(_QueueView):
         return Response({"data": _MessageSerializer(messages, many=True).data})
 
 
-class _Acknowledge(_QueueView):
+class _Acknowledge(QueueView):
     def post(self, request: Request) -> Response:
         self.get_messages(request).filter(pk__in=request.data["ids"]).update(is_done=True)
         return Response({"acknowledged": request.data["ids"]})

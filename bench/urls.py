@@ -21,5 +21,6 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("portal/", include("webhooks_app.portal.urls")),
     path("plain/", include("bench.plain_queue")),
+    path("plain/", include("bench.plain_integrations")),
     path("", include("webhooks_app.urls")),
 ]

@@ -42,8 +42,8 @@ def backfills(run: Run) -> Iterator[Result]:
     """Backfill a small and a large tenant, whose rows follow those of another one. Nothing is sent."""
     sizes = (run.size(1_000, 20), run.size(20_000, 100))
     with run.stage(), configure(), patch.object(backfill_steps, "MAX_UNTRIED", 10**9):
-        _add_order(run.size(5_000_000, 1_000))
-        orders = list(map(_add_order, sizes))
+        add_order(run.size(5_000_000, 1_000))
+        orders = list(map(add_order, sizes))
         webhooks_app.connect_model(
             Item,
             events={"created": "item.created"},
@@ -56,7 +56,8 @@ def backfills(run: Run) -> Iterator[Result]:
         del registry[Item]
 
 
-def _add_order(line_count: int) -> Purchase:
+def add_order(line_count: int) -> Purchase:
+    """Insert an order with this many lines, without events."""
     order = Purchase.objects.create()
     with connection.cursor() as cursor:
         cursor.execute(_INSERT_ITEMS, [order.pk, line_count])

@@ -430,17 +430,17 @@ class Turn:
         """Replace the known states of rows that have just been locked, if receivers have other ones."""
         participants = self._participants
         reported = last_events.apply_events(participants, lookups)
-        bindings = {
-            write.change.binding for write in self._writes if write.change.binding.needs_state(write.watch)
-        }
-        rows = {row for row in self._late_rows if row in keys and row.binding in bindings}
-        if shared_rows.has_writes(self._using):
-            # Another transaction can have attached these without an event.
-            contended = [row for row, key in keys.items() if key in self._held.contended]
-            rows.update(
-                row
-                for row in contended
-                if (row.binding.compares_states or row.binding in bindings)
-                and last_events.lacks_earlier_state(participants, row)
-            )
+        contended = [row for row, key in keys.items() if key in self._held.contended]
+        late_rows = [row for row in self._late_rows if row in keys]
+        # An early turn locks no anchors, but its rows can have been read after a write through one.
+        writes = shared_rows.list_writes(self._using) if contended or late_rows else []
+        bindings = {write.change.binding for write in writes if write.change.binding.needs_state(write.watch)}
+        rows = {row for row in late_rows if row.binding in bindings}
+        # Another transaction can have attached these without an event.
+        rows.update(
+            row
+            for row in (contended if writes else ())
+            if (row.binding.compares_states or row.binding in bindings)
+            and last_events.lacks_earlier_state(participants, row)
+        )
         last_events.find_earlier_states(participants, rows - reported)

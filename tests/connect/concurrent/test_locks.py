@@ -501,7 +501,8 @@ def attach_without_an_event(shop, customer, option):
 
 @pytest.mark.parametrize("option", OPTIONS)
 @pytest.mark.parametrize("write", ["line", "deletion", "move"])
-def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(schedule, option, write):
+@pytest.mark.parametrize("emits", ["never", "before the attachment", "last"])
+def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(schedule, option, write, emits):
     """The row's state then includes the write to its customer, which receivers do not know of."""
     schedule.connect(Configuration(option=option), lambda order: {"id": order.pk})
     shop = create_shop()
@@ -509,6 +510,8 @@ def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(sch
     customer = Customer.objects.create(organization=shop.organizations[0], name=name)
     (writer,) = schedule.begin(1)
     writer.write(change, customer, organization=shop.organizations[1], name="a")
+    if emits == "before the attachment":
+        writer.write(emit, "explicit", {})
     attach_without_an_event(shop, customer, option)
     order = load(shop.order)
     writes = {
@@ -517,6 +520,8 @@ def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(sch
         "move": lambda: change(order, customer=shop.customers[1]),
     }
     writer.write(writes[write])
+    if emits == "last":
+        writer.write(emit, "explicit", {})
     writer.commit()
     schedule.mirror = Mirror(tolerates_deletions=option == "condition")
     if (option, write) == ("condition", "move"):  # The row arrives as `updated`, as the manual says.
@@ -527,7 +532,8 @@ def test_row_that_is_attached_without_an_event_is_first_read_after_the_write(sch
 
 @pytest.mark.parametrize("option", OPTIONS)
 @pytest.mark.parametrize("write", ["save", "update"])
-def test_row_that_is_attached_without_an_event_during_the_write(schedule, option, write):
+@pytest.mark.parametrize("has_emit", [False, True])
+def test_row_that_is_attached_without_an_event_during_the_write(schedule, option, write, has_emit):
     """The lookup after the statement finds the row, whose earlier state has not been read."""
     schedule.connect(Configuration(option=option), lambda order: {"id": order.pk})
     shop = create_shop()
@@ -551,6 +557,8 @@ def test_row_that_is_attached_without_an_event_during_the_write(schedule, option
     writer.write(move)
     attach_without_an_event(shop, customer, option)
     writer.resume()
+    if has_emit:
+        writer.write(emit, "explicit", {})
     writer.commit()
     schedule.check()
 

@@ -300,9 +300,12 @@ class BulkUpdate:
         if compared:
             columns = set().union(*(changed[pk] for pk in written)) & target.uncertain
             _warn_if_needless(target, columns, len(unchanged) if len(unchanged) == len(compared) else None)
-        for pk in unchanged:
-            judged_rows.note_dropped(self._build_change(target, pk), self._using)
-        return [self._build_change(target, pk) for pk in certain | (uncertain - unchanged)]
+        dropped = {
+            pk
+            for pk in unchanged
+            if judged_rows.try_to_drop(self._build_change(target, pk), compared[pk], self._using)
+        }
+        return [self._build_change(target, pk) for pk in certain | (uncertain - dropped)]
 
     def _build_change(self, target: _Target, pk: Any) -> Change:
         binding = target.binding

@@ -34,17 +34,29 @@ class Judgment(NamedTuple):
 
 # None marks the point up to which the rows have had their turn.
 _judgments: TransactionHistory[Judgment | None] = TransactionHistory()
+# The digest of each row at its last judgment. None stands for a recorded change, which has no digest.
+_digests: TransactionHistory[object] = TransactionHistory()
 
 
-def note_dropped(change: Change, using: str) -> None:
-    """Remember a change that alters no event. Together with a concurrent one, it may."""
-    if locks.has_own_lock(change.binding, using):
-        row = change.binding.identify_row(change.pk, using)
-        _judgments.add(using, None, Judgment(row, change, get_active_tenant(using), is_recorded=False))
+def try_to_drop(change: Change, digest: object, using: str) -> bool:
+    """Remember a change that has left the row's `digest` as it was, or return False if it is still needed.
+
+    Together with a concurrent change, it may alter the event. The turn detects that on the row's final paths.
+    This change can take the row off a path, so it must detect what has happened there since a judgment.
+    """
+    if not locks.has_own_lock(change.binding, using):
+        return True
+    row = change.binding.identify_row(change.pk, using)
+    if next(_digests.newest_first(using, row), digest) != digest:
+        return False
+    _digests.add(using, row, digest)
+    _judgments.add(using, None, Judgment(row, change, get_active_tenant(using), is_recorded=False))
+    return True
 
 
 def note_recorded(row: ConnectedRow, change: Change, active_tenant: Any, using: str) -> None:
     """Remember a change that is recorded before the anchors of its row are locked."""
+    _digests.add(using, row, None)
     _judgments.add(using, None, Judgment(row, change, active_tenant, is_recorded=True))
 
 

@@ -574,3 +574,35 @@ def test_late_row_meets_the_condition_only_after_the_save_of_its_customer(schedu
     create_order(customer)
     writer.commit()
     schedule.check()
+
+
+@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("has_emit", [False, True])
+@pytest.mark.parametrize("changed", ["email", "organization"])
+def test_row_leaves_a_customer_that_has_changed_since_it_joined(schedule, option, has_emit, changed):
+    """Leaving does not alter the row's event, and the commit no longer finds that customer on its path."""
+    schedule.connect(
+        Configuration(option=option), lambda order: {"id": order.pk, "email": order.customer.email}
+    )
+    shop = create_shop()
+    old = {"organization": shop.organizations[0], "email": "other" if has_emit else "old"}
+    new = {changed: "new" if changed == "email" else shop.organizations[1]}
+    joined, last = (Customer.objects.create(**values) for values in (old, old | new))
+    (writer,) = schedule.begin(1)
+    writer.write(Order.objects.update, customer=joined)
+    if has_emit:
+        writer.write(emit, "explicit", {})
+    change(joined, **new)
+    writer.write(Order.objects.update, customer=last)
+    writer.commit()
+    schedule.check()
+
+
+def test_repeated_update_that_alters_no_event_emits_nothing(schedule):
+    schedule.connect(Configuration())
+    create_shop()
+    count = OutboxEntry.objects.count()
+    with transaction.atomic():
+        for code in (1, 2):
+            Order.objects.update(code=code)
+    assert OutboxEntry.objects.count() == count

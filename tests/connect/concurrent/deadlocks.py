@@ -1,6 +1,8 @@
 """Decide from the recorded statements whether the app caused a deadlock."""
 
+import math
 import re
+from operator import attrgetter
 from typing import NamedTuple
 
 from .workers import DEADLOCK_TIMEOUT_SECONDS
@@ -15,7 +17,7 @@ CAUSES = (PROJECT, EARLY_EMIT, OTHER)
 WAIT = re.compile(r"Process (\d+) waits for .*; blocked by process (\d+)")
 RELATION = re.compile(r'in relation "(\w+)"')
 TABLE = re.compile(r'\b(?:FROM|INTO|UPDATE) "(\w+)"')
-APP_LOCK = re.compile(r"webhooks_app_\w+|pg_advisory\w+")
+APP_LOCK = re.compile(r"webhooks_app_(?!moment)\w+|pg_advisory\w+")
 LOCKING_READ = re.compile(r"\bFOR (?:NO KEY UPDATE|UPDATE|KEY SHARE|SHARE)\b")
 # Writes, and the statements that run the deferred checks of foreign keys.
 WRITE = re.compile(r"\b(?:INSERT|UPDATE|DELETE|COMMIT|SET CONSTRAINTS)\b")
@@ -32,9 +34,18 @@ def find_deadlocks(statements):
 
 
 def classify(victim, statements):
+    """PostgreSQL names the other statements of the cycle only in its log, so try the two likely choices.
+
+    Their processes continue as soon as the victim fails, which its own thread can notice late.
+    """
+    longest = explain(victim, statements, lambda found: min(found.end, victim.end) - found.start)
+    return explain(victim, statements, attrgetter("start")) if longest.cause == OTHER else longest
+
+
+def explain(victim, statements, rank):
     detail, context = victim.deadlock
     blockers = {int(pid): int(blocker) for pid, blocker in WAIT.findall(detail)}
-    waits = {pid: find_waiting_statement(pid, victim, statements) for pid in blockers}
+    waits = {pid: find_waiting_statement(pid, victim, statements, rank) for pid in blockers}
     if None in waits.values():
         return Deadlock(OTHER, f"A statement was not recorded: {detail}\n{context}")
     has_app_lock = False
@@ -46,20 +57,30 @@ def classify(victim, statements):
         is_held_by_app = table in list_unwritten_locks(waits[blockers[pid]], statements)
         if APP_LOCK.match(table) or is_taken_by_app or is_held_by_app:
             has_app_lock = True
-        sql = re.sub(r"^SELECT .*? FROM", "SELECT ... FROM", " ".join(statement.sql.split()))
-        lines.append(f"{pid}{', after emit()' if statement.has_emitted else ''}: {sql[:400]}")
+        lines.append(f"{pid}{', after emit()' if statement.has_emitted else ''}: {shorten(statement.sql)}")
     if not has_app_lock:
         return Deadlock(PROJECT, "\n".join(lines))
     has_emitted = any(statement.has_emitted for statement in waits.values())
-    return Deadlock(EARLY_EMIT if has_emitted else OTHER, "\n".join(lines))
+    if has_emitted:
+        return Deadlock(EARLY_EMIT, "\n".join(lines))
+    return Deadlock(OTHER, "\n".join([*lines, *describe_timeline(victim, waits.values(), statements)]))
 
 
-def find_waiting_statement(pid, victim, statements):
-    """Return the statement with which a process was part of the cycle.
+def describe_timeline(victim, waits, statements):
+    """Yield the statements of the waiting transactions, with their times relative to the victim's end."""
+    first_transactions = {statement.pid: statement.transaction for statement in waits}
+    for each in sorted(statements, key=lambda statement: statement.start):
+        if each.transaction >= first_transactions.get(each.pid, math.inf) and each.start < victim.end:
+            times = f"{each.start - victim.end:.3f} to {each.end - victim.end:.3f}"
+            yield f"{times}, {each.pid}{', after emit()' if each.has_emitted else ''}: {shorten(each.sql)}"
 
-    PostgreSQL names it only in the server's log, and the process continues as soon as the victim fails.
-    Of the statements that can have been waiting at the check, this takes the one that ran the longest.
-    """
+
+def shorten(sql):
+    return re.sub(r"^SELECT .*? FROM", "SELECT ... FROM", " ".join(sql.split()))[:400]
+
+
+def find_waiting_statement(pid, victim, statements, rank):
+    """Return the highest-ranking statement with which a process can have been part of the cycle."""
     if pid == victim.pid:
         return victim
     earliest_check = victim.start + DEADLOCK_TIMEOUT_SECONDS
@@ -71,7 +92,7 @@ def find_waiting_statement(pid, victim, statements):
         and statement.end > earliest_check
         and any(pattern.search(statement.sql) for pattern in (WRITE, LOCKING_READ, APP_LOCK))
     ]
-    return max(candidates, key=lambda found: min(found.end, victim.end) - found.start, default=None)
+    return max(candidates, key=rank, default=None)
 
 
 def read_table(statement):

@@ -25,6 +25,7 @@ class Mirror:
         self.wrong_events = []
         self.wrong_numbers = []
         self._histories = {}
+        self._last_tenants = {}
         self._last_numbers = {}
         self._last_id = 0
 
@@ -37,8 +38,11 @@ class Mirror:
                 counter = (entry.tenant_id or "", entry.owner_kind, entry.owner_id)
                 counters.add(counter)
                 self._check_number(counter, entry.sequence)
-            if entry.type in EVENTS and entry.tenant_id is not None:
-                self._apply(entry.type, entry.tenant_id, json.loads(bytes(entry.body))["data"])
+            if entry.type in EVENTS:
+                data = json.loads(bytes(entry.body))["data"]
+                if entry.tenant_id is not None:
+                    self._apply(entry.type, entry.tenant_id, data)
+                self._last_tenants[data["id"]] = entry.tenant_id
         for stored in OwnerSequence.objects.all():
             if stored.pk in counters and stored.last != self._last_numbers[stored.pk]:
                 self.wrong_numbers.append(f"{stored.pk} is at {stored.last}, which is not its last event")
@@ -54,7 +58,9 @@ class Mirror:
     def _apply(self, action, tenant, data):
         key = (tenant, data["id"])
         history = self._histories.setdefault(data["id"], [])
-        is_tolerated = self._tolerates_deletions and action == "deleted" and key not in self.rows
+        # One transaction can give a row its first tenant, and delete it.
+        had_no_tenant = self._last_tenants.get(data["id"], "") is None
+        is_tolerated = (self._tolerates_deletions or had_no_tenant) and action == "deleted"
         history.append(f"{action} for {tenant}")
         if (key in self.rows) == (action == "created") and not is_tolerated:
             self.wrong_events.append(self._describe(*key))

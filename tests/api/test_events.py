@@ -204,6 +204,7 @@ def test_get_event_after_fan_out(mine: Api) -> None:
         "owner": {"kind": "order", "id": "9"},
         "sequence": 3,
         "sequence_id": None,
+        "context": None,
         "subject": "s",
         "environment": "live",
         "occurred_at": "2026-10-01T12:00:00.123Z",

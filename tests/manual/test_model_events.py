@@ -128,10 +128,8 @@ def test_raw_sql_is_reported(connected, run_example, shop, customer, deliver):
     ]
 
 
-def test_remote_change_is_not_sent_back(connected, run_example, shop, customer, deliver):
-    order = shop.Order.objects.create(customer=customer)
-    deliver()
-    run_example("howto/model-events.md", "def apply_remote_status").apply_remote_status(order.pk, "paid")
+def test_imported_order_is_not_sent(connected, run_example, shop, customer, deliver):
+    run_example("howto/model-events.md", "def import_old_order").import_old_order(customer, "paid")
     assert (shop.Order.objects.get().status, deliver()) == ("paid", [])
 
 

@@ -19,6 +19,8 @@ from ..actions.access import audit
 from ..actions.access.actor import Actor
 from ..actions.access.quotas import Quota, charge
 from ..actions.deliveries.event_scope import get_creator_key, select_displaced
+from ..context import get_event_context
+from ..core.events.context import measure_context
 from ..core.ids import IdError, alternate_event_id, tenant_event_id
 from ..core.matching.subscriptions import EventAttributes
 from ..db.dialect import get_dialect
@@ -159,8 +161,10 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: 
 
     with rename_error_paths(rename_path):
         drafts = prepare_many(emit_arguments, alias)
-    for draft in drafts:
+    for index, (draft, values) in enumerate(zip(drafts, events, strict=True)):
         draft.row_key = get_creator_key(actor)
+        with rename_error_paths(partial(to_request_path, str(index))):
+            draft.context = get_event_context(values.get("context") or {})
     while True:
         with transaction.atomic(using=alias):
             try:
@@ -179,7 +183,7 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: 
                 continue
             quota = None
             if actor.scope != "platform":
-                quota = charge(actor, _calculate_storage_bytes(refs, emit_arguments, delivery_counts))
+                quota = charge(actor, _calculate_storage_bytes(refs, drafts, emit_arguments, delivery_counts))
             _audit_staff_events(actor, drafts, refs)
         return IngestResult(refs, quota)
 
@@ -201,7 +205,10 @@ def _audit_staff_events(actor: Actor, drafts: Sequence[Draft], refs: Sequence[Ev
 
 
 def _calculate_storage_bytes(
-    refs: Sequence[EventRef], emit_arguments: Sequence[Mapping[str, Any]], delivery_counts: Sequence[int]
+    refs: Sequence[EventRef],
+    drafts: Sequence[Draft],
+    emit_arguments: Sequence[Mapping[str, Any]],
+    delivery_counts: Sequence[int],
 ) -> int:
     """Return the bytes to charge to the storage quota.
 
@@ -222,6 +229,7 @@ def _calculate_storage_bytes(
     return (
         ROW_BYTES * row_count
         + body_bytes
+        + sum(measure_context(drafts[index].context) for index in created_indexes)
         + LABEL_COPIES * sum(_count_extra_label_bytes(emit_arguments[index]) for index in created_indexes)
     )
 

@@ -4,6 +4,7 @@ from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..core.events.context import NO_CONTEXT, EventContext
 from ..db.schemas import get_schema
 from ..pipeline.emitting.sequences import base_model
 from .attributes import NO_ATTRIBUTES, Attributes
@@ -23,6 +24,7 @@ class Entry:
         variables: The context variables with which the row was serialized.
         before: The row before an "updated" event, if that is known.
         event_id: The ID of the outbox entry whose data can still be replaced, if there is one.
+        context: The values that the contexts of all the event's writes share.
         is_stale: Whether a relation changed after the data was serialized. This applies only to an event that
             is written after the commit, which then serializes the row again.
         is_deleting: Whether Django is deleting the row. The snapshot is then that of the deletion's event.
@@ -40,6 +42,7 @@ class Entry:
     variables: Variables = field(default_factory=dict)
     before: Snapshot | None = None
     event_id: str | None = None
+    context: EventContext = NO_CONTEXT
     is_stale: bool = False
     occasion: Occasion = Occasion.OTHER
     is_deleting: bool = False

@@ -2,6 +2,7 @@
 
 from typing import Any, Final, NamedTuple
 
+from ..core.events.context import NO_CONTEXT
 from ..db.schemas import get_active_tenant
 from . import locks
 from .bindings import ConnectedRow
@@ -29,6 +30,8 @@ class Judgment(NamedTuple):
             tolerated_as=CONCURRENT_CHANGES,
             attributes=change.attributes,
             variables=change.variables,
+            # A dropped change alters the event only together with another transaction's.
+            context=change.context if self.is_recorded else NO_CONTEXT,
         )
 
 

@@ -13,6 +13,7 @@ from typing import Final
 from django.db import connections, transaction
 
 from ..conf import current, require_valid
+from ..core.events.context import EventContext
 from ..core.json.numbers import loads_exact
 from ..db.broken_transactions import is_broken
 from ..db.routers import SUPPORTED_VENDORS
@@ -129,6 +130,7 @@ def writes_after_commit(using: str) -> bool:
 
 def write_event(entry: Entry, draft: Draft, using: str) -> None:
     """Store an event, and set the `event_id` of `entry` if its data can be replaced."""
+    draft.context = entry.context
     batch = get_state(using).batch
     # Only the database knows whether a given ID is in use.
     if batch and draft.event_id is None and len(get_blocks(connections[using])) == batch.depth:
@@ -154,6 +156,7 @@ def _write_after_commit(entry: Entry, draft: Draft, using: str) -> None:
     try:
         if entry.is_stale:
             draft = run_with_variables(entry.variables, lambda: entry.take_new_snapshot(using)).draft or draft
+            draft.context = entry.context
         with transaction.atomic(using=alias):
             record_drafts([draft], alias)
     except Exception:  # Raising would skip the remaining callbacks, and the change is already committed.
@@ -163,11 +166,14 @@ def _write_after_commit(entry: Entry, draft: Draft, using: str) -> None:
         )
 
 
-def amend_event(entry: Entry, using: str) -> Snapshot | None:
+def amend_event(entry: Entry, context: EventContext, using: str) -> Snapshot | None:
     """Make the event show the row's current state, and return that. None means that a new event is needed."""
     if writes_after_commit(using):
-        entry.is_stale = not entry.binding.compares_states
-        return entry.snapshot if entry.is_stale else None
+        if entry.binding.compares_states:
+            return None
+        entry.is_stale = True
+        entry.context = context
+        return entry.snapshot
     if entry.event_id is None:
         return None
     write_batch(using)
@@ -175,4 +181,5 @@ def amend_event(entry: Entry, using: str) -> Snapshot | None:
     if snapshot.draft is None:
         return None
     draft = with_previous_values(entry.binding, snapshot.draft, entry.before, snapshot)
+    draft.context = context
     return snapshot if replace_data(using, entry.event_id, draft, current()) else None

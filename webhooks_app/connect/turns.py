@@ -25,6 +25,7 @@ from typing import Final
 from django.db import DatabaseError, OperationalError, connections
 from django.db.models import Model
 
+from ..core.events.context import NO_CONTEXT
 from ..db.broken_transactions import is_broken
 from ..db.dialect import Fragment
 from ..db.drivers import execute_directly
@@ -391,7 +392,9 @@ class Turn:
             )
             rows = [binding.identify_row(pk, using) for pk in visible]
         for row in rows:
-            self._participants.add(row, replace(write.change, pk=row.pk), write.active_tenant)
+            # The write's actor could not know of this row, so it must not ignore the event.
+            change = replace(write.change, pk=row.pk, context=NO_CONTEXT)
+            self._participants.add(row, change, write.active_tenant)
         if rows:  # They can be in another schema than the rows that have been kept, and have the same keys.
             forget_loaded_rows(using)
         self._late_rows += rows

@@ -47,6 +47,8 @@ class Event(models.Model):
     # Identifies the row of a model event, or the tenant or partner that created the event through the API. It
     # is empty for other events, and None if it was not recorded. See `core.matching.debounce`.
     row_key = models.CharField(max_length=32, null=True)
+    # A hash of the `actor` in the event's context, which debouncing compares. It is removed with the payload.
+    actor_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
     occurred_at = models.DateTimeField()
@@ -233,6 +235,8 @@ class OutboxEntry(models.Model):
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
     body = BodyField()
+    # The JSON of the envelope's field `context`, which is added to the body when that is read.
+    context = models.TextField(null=True)
     occurred_at = UTCDateTimeField()
     recorded_at = UTCDateTimeField(db_default=Now())
     expires_at = UTCDateTimeField(null=True)

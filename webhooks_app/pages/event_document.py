@@ -38,6 +38,7 @@ _OPTIONAL_ATTRIBUTES: Final = (
     "environment",
     "traceparent",
     "replayof",
+    "context",
 )
 _OPENAPI_GENERATOR_VERSION: Final = "7.27.0"
 _OPENAPI_GENERATOR: Final = (

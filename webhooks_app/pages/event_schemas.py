@@ -34,6 +34,11 @@ BACKFILL_SCHEMA: Final = {
     "type": "boolean",
     "description": "Present and true if a backfill has sent the event for an object that already existed.",
 }
+_CONTEXT: Final = {
+    "type": "object",
+    "description": "Present if the sender has said who or what caused the event, for example in `actor`.",
+    "additionalProperties": _STRING,
+}
 _REPLAY_NAME: Final = "EnvelopeReplay"
 REPLAY_COMPONENT: Final = {
     _REPLAY_NAME: {
@@ -108,6 +113,7 @@ def build_envelope_schema(event_type: PublishedType, data: Schema) -> dict[str, 
     optional = {
         "sequence_id": _SEQUENCE_ID,
         "backfill": BACKFILL_SCHEMA,
+        "context": _CONTEXT,
         "replay": refer_to_component(_REPLAY_NAME),
     }
     return {"type": "object", "required": list(required), "properties": required | optional}

@@ -22,6 +22,7 @@ from ..actions.jobs.broadcast import store_broadcast
 from ..actions.jobs.job import parse_time_param
 from ..conf import Settings
 from ..connect.history import is_in_transaction
+from ..core.events.context import NO_CONTEXT, EventContext
 from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
 from ..pipeline.delays import cancellation
@@ -58,6 +59,7 @@ class CapturedEvent:
     channels: tuple[str, ...] = ()
     deliver_at: datetime | None = None
     cancelled: bool = False
+    context: EventContext = NO_CONTEXT
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +193,7 @@ def _build_captured_event(row: OutboxEntry) -> CapturedEvent:
         channels=split_channels(row.channels),
         deliver_at=row.deliver_at,
         cancelled=row.cancelled_at is not None,
+        context=frozendict(json.loads(row.context or "{}")),
     )
 
 

@@ -5,6 +5,7 @@ from django.db import connections
 from ... import conf
 from ...core import formats
 from ...core.compression import is_plain
+from ...core.events.context import add_context
 from ...destinations.payload import redact_event
 from ...models import Event, OutboxEntry
 from ...pipeline.events.payloads import read_payloads
@@ -31,8 +32,8 @@ def load_body(actor: Actor, event: Event) -> bytes | None:
 def _load_from_outbox(event: Event) -> formats.Event | None:
     """Read the body of an unsaved event, which fan-out has not reached yet."""
     entries = OutboxEntry.objects.using(event.outbox_alias).filter(event_id=event.public_id)
-    for body, attributes in entries.values_list("body", "attributes"):
-        return formats.Event(bytes(body), attributes=attributes)
+    for body, context, attributes in entries.values_list("body", "context", "attributes"):
+        return formats.Event(add_context(bytes(body), context), attributes=attributes)
     return None
 
 

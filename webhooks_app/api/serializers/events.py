@@ -17,7 +17,7 @@ from ...core.matching.subscriptions import EVENT_TYPE
 from ...models import AuditEntry as AuditRow
 from ...models import Event as EventRow
 from .channels import build_channels_field
-from .fields import Array, Choice, ExactText, Object, StrictSerializer, Text, TimeQuery, Timestamp
+from .fields import Array, Choice, ExactText, Object, StrictSerializer, StringMap, Text, TimeQuery, Timestamp
 from .filters import ActionFilter, EventTypeFilter
 
 MAX_BATCH_EVENTS = 500
@@ -46,6 +46,10 @@ class EventCreate(StrictSerializer):
         "numbered consecutively."
     )
     subject = ExactText(max_length=256, help_text="What the event is about, such as an order number.")
+    context = StringMap(
+        help_text="Who or what caused the event, such as `actor` and `request_id`, in at most 1,024 bytes. "
+        "Webhooks receive it, and can filter by it."
+    )
     event_id = Text(
         max_length=64,
         help_text="An ID that you choose to prevent duplicates. If you send the same ID again, the existing "
@@ -161,6 +165,9 @@ class EventDetail(Event):
         help_text="Identifies the sequence that `sequence` belongs to, as in deliveries. Null if the event "
         "has no number, a worker has not processed it yet, or its payload has been removed."
     )
+    context = serializers.SerializerMethodField(
+        help_text="Who or what caused the event. Null if it has no context, or its payload has been removed."
+    )
     data = serializers.SerializerMethodField(
         help_text="The payload. For a tenant or partner, redacted fields are dropped or hashed as in "
         "deliveries. Null once it has been removed."
@@ -170,6 +177,11 @@ class EventDetail(Event):
         """Return the sequence ID, which the view has read from the body."""
         sequence_id: str | None = self.context["sequence_id"]
         return sequence_id
+
+    def get_context(self, event: EventRow) -> dict[str, str] | None:
+        """Return the event's context, which the view has read from the body."""
+        context: dict[str, str] | None = self.context["context"]
+        return context
 
     @extend_schema_field(OpenApiTypes.ANY)
     def get_data(self, event: EventRow) -> Any:

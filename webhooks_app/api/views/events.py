@@ -205,7 +205,9 @@ class EventViewSet(ApiViewSet):
         if extra_requests := len(body or b"") // BYTES_PER_REQUEST:
             CallerThrottle().count(self.request, self, extra_requests)
         envelope = loads_exact(body) if body else {}
-        return self.respond(event, data=envelope.get("data"), sequence_id=envelope.get("sequence_id"))
+        return self.respond(
+            event, **{name: envelope.get(name) for name in ("sequence_id", "context", "data")}
+        )
 
     @Operation(
         "cancelEvent",

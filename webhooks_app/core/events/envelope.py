@@ -1,7 +1,7 @@
 """Serialize the envelope, which is the JSON object that wraps an event's data with its metadata.
 
 The fields always have the same order: `{id, type, api_version, occurred_at, …, sequence, data}`. The fields
-`backfill` and `sequence_id` are not stored, but added when the event is read. See `sequence_ids`.
+`sequence_id`, `backfill` and `context` are not in the stored body, but added when the event is read.
 """
 
 from datetime import UTC, datetime
@@ -51,12 +51,14 @@ def build_parts(
     identity_id: str | None,
     data: object,
     max_bytes: int,
+    added_bytes: int = 0,
     default: Default | None = None,
 ) -> tuple[bytes, bytes]:
     """Return the envelope's bytes before and after the sequence number, so that SQL can insert the number.
 
     Args:
         max_bytes: The size limit for the whole body, counting `SEQUENCE_DIGITS` for the sequence number.
+        added_bytes: The size of the fields that are added later, and that count toward the limit.
         default: Converts a value of an unsupported type to a string, number, boolean or None.
 
     Raises:
@@ -74,7 +76,7 @@ def build_parts(
         "data": data,
     }
     before, after = split_parts(encode(envelope, default=default, envelope_depth=1))
-    size = len(before) + SEQUENCE_DIGITS + len(after)
+    size = len(before) + SEQUENCE_DIGITS + len(after) + added_bytes
     if size > max_bytes:
         message = f"the event has {size} bytes, more than the limit of {max_bytes}"
         raise PayloadError("/data", message, code="payload_too_large")

@@ -123,6 +123,9 @@ def _check_condition(condition: Condition, context: FilterContext) -> Iterator[T
     elif condition.path == ("tenant_id",):
         schema = {"type": ["string", "null"]} if context.tenant_id is None else {"const": context.tenant_id}
         yield from (_check_value(condition, value, [schema]) for value in condition.values)
+    elif condition.path[0] == "context":
+        schema = {"type": "string" if condition.path[1:] else "object"}
+        yield from (_check_value(condition, value, [schema]) for value in condition.values)
     else:
         yield from _check_data(condition, context)
 

@@ -242,10 +242,12 @@ def _check_operand(operator_name: str, operand: object, location: str) -> object
 
 
 def _check_path(path: Path, location: str) -> Path:
-    if path[0] != "data" and path not in (("type",), ("tenant_id",)):
-        raise InvalidValue(
-            location, translatable("must be type, tenant_id or a path in data, such as data.total")
+    is_in_context = path[0] == "context" and len(path) <= 2
+    if path[0] != "data" and not is_in_context and path not in (("type",), ("tenant_id",)):
+        message = translatable(
+            "must be type, tenant_id, a name in context or a path in data, such as data.total"
         )
+        raise InvalidValue(location, message)
     if not all(name and name == trim(name) for name in path):
         raise InvalidValue(
             location, translatable("must be field names separated by dots, without surrounding spaces")

@@ -99,7 +99,11 @@ def _explain_condition(
         else:
             reason.form = translatable("{field} has the values {values}, but one of them {requirement}.")
     field = ".".join(condition.path)
-    if field not in ("data.type", "data.tenant_id"):  # The event itself has fields with these names.
+    if condition.path[1:2] not in (
+        ("type",),
+        ("tenant_id",),
+        ("context",),
+    ):  # The event has these fields too.
         field = field.removeprefix("data.")
     reason.parts = {
         "field": make_readable(field),

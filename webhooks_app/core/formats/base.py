@@ -16,11 +16,12 @@ JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
 # Matches the fields before `data` in an envelope as `core.events.envelope` writes it. This is four times as
 # fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON), sequence number,
-# sequence ID (see `core.events.sequence_ids`) and the mark of a backfill.
+# sequence ID (see `core.events.sequence_ids`), the mark of a backfill and the context (as JSON).
 _HEAD: Final = re.compile(
     rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
     rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),'
-    rb'(?:"sequence_id":"(\w+)",)?("backfill":true,)?"data":' % ((_JSON_STRING,) * 3),
+    rb'(?:"sequence_id":"(\w+)",)?("backfill":true,)?'
+    rb'(?:"context":(\{(?:"\w+":%b,?)+\}),)?"data":' % ((_JSON_STRING,) * 4),
     re.DOTALL,
 )
 
@@ -108,7 +109,7 @@ class Event:
     @property
     def labels(self) -> tuple[str, str, str, str | None]:
         """The event's ID, type, occurrence time and sequence number."""
-        id, event_type, occurred_at, _, sequence, _, _ = self._head.groups()
+        id, event_type, occurred_at, _, sequence, *_ = self._head.groups()
         return (
             id.decode(),
             event_type.decode(),
@@ -141,6 +142,12 @@ class Event:
     def is_backfill(self) -> bool:
         """Whether the event reports an existing row instead of a change."""
         return self._head[7] is not None
+
+    @property
+    def context(self) -> dict[str, str]:
+        """Who or what caused the event. It is empty if the project has not said so."""
+        context = self._head[8]
+        return {} if context is None else json.loads(context)
 
     @property
     def tenant_id(self) -> str | None:

@@ -12,6 +12,7 @@ from json.encoder import encode_basestring as _encode_json_string
 from typing import Final
 from urllib.parse import quote
 
+from ..events.context import encode_context
 from ..events.relay import BASE64, DATA_ENCODING, NO_DATA, Attributes
 from .base import JSON, Content, Event, FormatOptions
 
@@ -86,10 +87,18 @@ def _build_attributes(event: Event, options: FormatOptions, metadata: Attributes
         attributes["traceparent"] = event.traceparent
     if metadata:
         attributes |= {name: value for name, value in metadata.items() if "_" not in name}
+    return attributes | _describe_origin(event, metadata)
+
+
+def _describe_origin(event: Event, metadata: Attributes) -> Attributes:
+    attributes: Attributes = {}
     if event.is_backfill:
         attributes["backfill"] = True
+    if context := encode_context(event.context):
+        attributes["context"] = _FORBIDDEN_CHARACTER.sub(" ", context)  # An attribute cannot be an object.
     if original_id := event.original_id:
         # An event from a topic can have its producer's ID in `metadata`. A replay must use its own new ID
         # instead, or the receiver would discard the replay as a duplicate.
-        attributes["id"], attributes["replayof"] = id, metadata.get("id", original_id)
+        attributes["id"] = event.id
+        attributes["replayof"] = metadata.get("id", original_id)
     return attributes

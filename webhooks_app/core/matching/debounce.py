@@ -86,6 +86,12 @@ def get_scope_key(scope: str, scope_id: str | None) -> str:
     return _hash([scope, scope_id])
 
 
+def get_actor_key(tenant_id: str | None, stored_context: str) -> str | None:
+    """Return the key of the `actor` in an event's context, or None if it has none."""
+    actor = json.loads(stored_context).get("actor")
+    return None if actor is None else _hash([tenant_id, actor])
+
+
 def infer_row_key(stored_key: str | None, event_type: str, model_event_types: Collection[str]) -> str | None:
     """Return the row key to compare. `stored_key` is None if the key was not recorded.
 
@@ -116,6 +122,7 @@ class Member:
     Attributes:
         row_key: The row of a model event, the tenant or partner that created the event, "" for any other
             event, or None if it is unknown which it is.
+        actor_key: The actor that caused the event, or None.
         owner: The event's sequence owner, or None.
         event_number: The position of the event in the order of fan-out.
         started_at: For a waiting member, when the first of the events that it replaces began to wait.
@@ -131,6 +138,7 @@ class Member:
     id: int
     type: str
     row_key: str | None
+    actor_key: str | None = None
     owner: tuple[str, str] | None
     sequence: int | None
     occurred_at: datetime
@@ -170,7 +178,8 @@ def decide_members(members: Sequence[Member], max_seconds: int, now: datetime) -
     An older event is released early together with a newer one, so that it does not follow it. If the newer
     event has already been queued or delivered, the older one follows it unless it is obsolete.
 
-    A superseded member always has a successor that is delivered, or else is reported as missed.
+    A superseded member always has a successor that is delivered, or else is reported as missed. If the newest
+    member has an actor, the last one of another actor is kept too, because a receiver can ignore its own.
     """
     ordered = sorted(members, key=_get_age_key(members))
     decision = Decision(superseded=_select_obsolete(members))
@@ -184,19 +193,40 @@ def decide_members(members: Sequence[Member], max_seconds: int, now: datetime) -
         elif member.is_waiting and member.id not in obsolete_ids:
             waiting[kind] = [*waiting.pop(kind, ()), member]  # Sorted by their newest member.
     for kind, (*older, newest) in reversed(waiting.items()):
-        decision.superseded += [member.id for member in older]
+        kept = _find_other_actor(newest, [*queued.get(kind, ()), *older])
+        decision.superseded += [member.id for member in older if member is not kept]
         started_at = min(member.started_at for member in (*older, newest))
         due_at = min(newest.due_at or now, started_at + timedelta(seconds=max_seconds))
+        if kept is not None and kept.is_waiting:
+            decision.waiting[kept.id] = (started_at, due_at)
         if due_at > now and not decision.released:
             decision.waiting[newest.id] = (started_at, due_at)
             continue
-        replaced = _select_replaced(queued.get(kind, ()))
+        replaced = [member for member in _select_replaced(queued.get(kind, ())) if member is not kept]
         decision.superseded += [member.id for member in replaced]
         # The member takes over the place of those that it replaces, or a backlog could starve a busy subject.
         due_times = [member.due_at for member in (newest, *replaced) if member.due_at]
         decision.released[newest.id] = min([now, *due_times])
-    decision.released = dict(reversed(decision.released.items()))
+    _release_in_order(decision, ordered)
     return decision
+
+
+def _find_other_actor(newest: Member, earlier: Sequence[Member]) -> Member | None:
+    """Return the last member that must be sent in case the receiver ignores the actor of `newest`."""
+    if newest.actor_key is None:
+        return None
+    return next((member for member in reversed(earlier) if member.actor_key != newest.actor_key), None)
+
+
+def _release_in_order(decision: Decision, ordered: Sequence[Member]) -> None:
+    """Sort the released members from oldest to newest, and add the waiting ones that must precede them."""
+    released = []
+    due_at = None
+    for member in reversed(ordered):
+        due_at = decision.released.get(member.id, due_at)
+        if due_at and (member.id in decision.released or decision.waiting.pop(member.id, None)):
+            released.append((member.id, due_at))
+    decision.released = dict(reversed(released))
 
 
 def _select_obsolete(members: Sequence[Member]) -> list[int]:

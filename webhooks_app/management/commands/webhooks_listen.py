@@ -96,8 +96,7 @@ class Command(AppCommand):
 
     def _forward(self, receiver_url: str, event: dict[str, Any], key: SigningKey) -> None:
         envelope = {name: event[name] for name in ENVELOPE_FIELDS}
-        if sequence_id := event.get("sequence_id"):
-            envelope["sequence_id"] = sequence_id
+        envelope |= {name: event[name] for name in ("sequence_id", "context") if event.get(name)}
         body = encode({**envelope, "api_version": current().API_VERSION})
         request = UnsignedRequest(event["id"], int(time.time()), body)
         headers = {

@@ -42,6 +42,7 @@ _EVENT_COLUMNS: Final = f"""
     e.sequence,
     e.subject,
     e.row_key,
+    e.actor_key,
     e.environment,
     COALESCE(e.replay_of, e.id) AS event_number,
     {WITHDRAWAL_REASON_SQL} AS withdrawal_reason
@@ -198,6 +199,7 @@ class _Row(NamedTuple):
     sequence: int | None
     subject: str | None
     row_key: str | None
+    actor_key: str | None
     environment: str
     event_number: int
     withdrawal_reason: str | None
@@ -219,6 +221,7 @@ class _Row(NamedTuple):
             id=self.id,
             type=self.type,
             row_key=self.row_key,
+            actor_key=self.actor_key,
             owner=None if self.owner_id is None else (self.owner_kind or "", self.owner_id),
             sequence=self.sequence,
             occurred_at=self.occurred_at,

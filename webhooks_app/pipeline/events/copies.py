@@ -21,6 +21,7 @@ _COPIED_FIELDS = (
     "sequence",
     "subject",
     "row_key",
+    "actor_key",
     "environment",
     "occurred_at",
     "expires_at",

@@ -84,9 +84,8 @@ class FilterInput:
     def _build_view(self, options: FormatOptions) -> Values | None:
         try:
             event = get_visible_event(self._event.type, self._event, options, {})
-            return Values(
-                [{"type": event.type, "tenant_id": event.tenant_id, "data": json.loads(event.data)}]
-            )
+            fields = {"type": event.type, "tenant_id": event.tenant_id, "data": json.loads(event.data)}
+            return Values([{**fields, "context": context} if (context := event.context) else fields])
         except conf.InvalidSetting:
             raise
         except Exception as error:  # The project's converter or key service can raise anything.

@@ -8,6 +8,7 @@ from django.db import DatabaseError, InterfaceError, connections
 from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.compression import UndecodableError, decode_body
+from ...core.events.context import add_context
 from ...core.events.envelope import add_backfill_mark, build_replay_envelope
 from ...core.events.sequence_ids import NumberedEvent, add_sequence_id, add_subject_sequence_id
 from ...db.batching import Result
@@ -24,9 +25,9 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 _log_limiter = LogLimiter()
 
-# An event's stored body, or None if it has been removed, the `traceparent`, `tracestate` and `attributes` of
-# its outbox entry, and whether the entry is canceled.
-StoredBody = tuple[bytes | None, str | None, str | None, str | None, bool]
+# An event's stored body, or None if it has been removed, the `context`, `traceparent`, `tracestate` and
+# `attributes` of its outbox entry, and whether the entry is canceled.
+StoredBody = tuple[bytes | None, str | None, str | None, str | None, str | None, bool]
 Bodies = dict[int, StoredBody]
 
 # `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
@@ -43,6 +44,7 @@ _READ_PAYLOADS = f"""
         e.replay_of,
         e.replay,
         e.partner_id,
+        o.context,
         o.traceparent,
         o.tracestate,
         o.attributes,
@@ -77,6 +79,7 @@ class _PayloadRow(NamedTuple):
     replay_of: Any  # `replay_of` and `replay` are NULL unless the event is a replay copy.
     replay: Any
     partner_id: str | None
+    context: str | None
     traceparent: str | None
     tracestate: str | None
     attributes: str | None
@@ -116,7 +119,7 @@ def read_payloads(
 ) -> dict[int, Payload]:
     """Return the payloads by event primary key, with one query plus one for each other outbox database.
 
-    `body` includes the fields that are not stored: a sequence ID, or the mark of a backfill.
+    `body` includes the fields that are added later: a sequence ID, the mark of a backfill and a context.
 
     `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
     a backup and the entry's primary key now belongs to another event. Check `is_undecodable` before you read
@@ -148,9 +151,8 @@ def build_payloads(
         if row.tenant_id not in days:
             continue
         body = None if row.body is None else bytes(row.body)
-        payloads[row.id] = _build_payload(
-            row, (body, row.traceparent, row.tracestate, row.attributes, row.is_cancelled), days, sequence_key
-        )
+        stored = (body, row.context, row.traceparent, row.tracestate, row.attributes, row.is_cancelled)
+        payloads[row.id] = _build_payload(row, stored, days, sequence_key)
         if row.body is None and row.outbox_alias is not None and row.outbox_alias != delivery_alias:
             by_outbox.setdefault(row.outbox_alias, []).append(row)
     for outbox_alias, outbox_rows in by_outbox.items():
@@ -173,6 +175,7 @@ def _build_replay_bodies(delivery_alias: str, copies: Sequence[_PayloadRow]) -> 
     return {
         row.id: (
             _build_replay_body(row, original),
+            None,  # The original's body has its context already.
             original.traceparent,
             original.tracestate,
             original.attributes,
@@ -192,7 +195,7 @@ def _build_replay_body(copy: _PayloadRow, original: Payload) -> bytes | None:
 
 
 _READ_OUTBOX_BODIES = """
-    SELECT id, event_id, body, traceparent, tracestate, attributes, cancelled_at IS NOT NULL AS is_cancelled
+    SELECT id, event_id, body, context, traceparent, tracestate, attributes, cancelled_at IS NOT NULL
     FROM webhooks_app_outboxentry
     WHERE id IN %(ids)s
 """
@@ -203,10 +206,7 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
     try:
         with open_cursor(outbox_alias) as tx:
             tx.execute(_READ_OUTBOX_BODIES, {"ids": [row.outbox_id for row in rows]})
-            stored = {
-                (key, event_id): (bytes(body), traceparent, tracestate, attributes, is_cancelled)
-                for key, event_id, body, traceparent, tracestate, attributes, is_cancelled in tx.fetchall()
-            }
+            stored = {(key, event_id): (bytes(body), *rest) for key, event_id, body, *rest in tx.fetchall()}
         # A former primary lacks the events that another worker has fanned out from the new one.
         found = [row for row in rows if (row.outbox_id, row.public_id) in stored]
         if len(found) < len(rows) and is_read_only(outbox_alias):
@@ -215,15 +215,14 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
         if outbox_alias in connections:
             close_if_broken(outbox_alias, error)  # The next query reconnects.
         return {}
-    return {
-        row.id: stored.get((row.outbox_id, row.public_id), (None, None, None, None, False)) for row in rows
-    }
+    removed = (None, None, None, None, None, False)
+    return {row.id: stored.get((row.outbox_id, row.public_id), removed) for row in rows}
 
 
 def _build_payload(
     row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int], sequence_key: bytes
 ) -> Payload:
-    body, traceparent, tracestate, attributes, is_cancelled = stored
+    body, context, traceparent, tracestate, attributes, is_cancelled = stored
     try:
         body = body and decode_body(body)
     except UndecodableError as error:
@@ -235,6 +234,7 @@ def _build_payload(
             attributes = add_subject_sequence_id(sequence_key, event, attributes)
         elif body and row.needs_backfill_mark:
             body = add_backfill_mark(body)
+        body = body and add_context(body, context)
     return Payload(
         row.public_id,
         row.type,

@@ -54,7 +54,8 @@ _COLUMNS = """
     {cancelled} AS cancelled_at,
     row_key,
     {size} AS body_bytes,
-    tracestate
+    tracestate,
+    context
 """
 # The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
@@ -105,6 +106,7 @@ class Entry:
     row_key: str | None = None
     body_bytes: int | None = None
     tracestate: str | None = None
+    context: str | None = None
 
 
 @cache

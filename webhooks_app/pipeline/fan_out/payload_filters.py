@@ -6,13 +6,16 @@ from functools import cache
 from itertools import islice
 
 from ...core.compression import decode_body
+from ...core.events.context import add_context
 from ...core.formats import Event
 from ...db.transactions import Tx, open_cursor
 from ..events.filters import PAYLOADS_PER_QUERY, FilterInput
 from .match import Item, Subscribers
 
-_ENTRY_BODIES = "SELECT id, body, attributes FROM webhooks_app_outboxentry WHERE id IN %(ids)s"
-_OPERATIONAL_BODIES = "SELECT id, body, NULL FROM webhooks_app_event WHERE body IS NOT NULL AND id IN %(ids)s"
+_ENTRY_BODIES = "SELECT id, body, context, attributes FROM webhooks_app_outboxentry WHERE id IN %(ids)s"
+_OPERATIONAL_BODIES = """
+    SELECT id, body, NULL, NULL FROM webhooks_app_event WHERE body IS NOT NULL AND id IN %(ids)s
+"""
 
 
 def apply_filters(
@@ -51,8 +54,8 @@ def _read_bodies(tx: Tx, outbox_alias: str, keys: Iterator[int]) -> Iterator[Fil
         with nullcontext(tx) if outbox_alias in ("", tx.alias) else open_cursor(outbox_alias) as source:
             source.execute(_ENTRY_BODIES if outbox_alias else _OPERATIONAL_BODIES, {"ids": chunk})
             found = {
-                key: Event(decode_body(body), attributes=attributes)
-                for key, body, attributes in source.fetchall()
+                key: Event(add_context(decode_body(body), context), attributes=attributes)
+                for key, body, context, attributes in source.fetchall()
             }
         for key in chunk:
             yield FilterInput(found.pop(key)) if key in found else None

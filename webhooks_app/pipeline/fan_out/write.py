@@ -6,7 +6,7 @@ from datetime import datetime
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from ...core.matching.debounce import get_debounce_key, get_quiet_end
+from ...core.matching.debounce import get_actor_key, get_debounce_key, get_quiet_end
 from ...core.matching.ordering import get_turn
 from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes
 from ...db.dialect import get_column_types
@@ -327,7 +327,7 @@ _TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, identity_id, owner_kind, owner_id, sequence, subject,
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,
-    fan_out_cursor, channels, deliver_at, cancelled_at, row_key, body_bytes""",
+    fan_out_cursor, channels, deliver_at, cancelled_at, row_key, actor_key, body_bytes""",
 )
 
 
@@ -360,5 +360,6 @@ def _build_event_row(
         entry.deliver_at,  # deliver_at
         entry.cancelled_at,  # cancelled_at
         entry.row_key,  # row_key
+        entry.context and get_actor_key(entry.tenant_id, entry.context),  # actor_key
         entry.body_bytes,  # body_bytes
     )

@@ -121,6 +121,11 @@ def extend_deadline(deadline: datetime, *, requested: datetime, offered_at: date
     return max(deadline, min(requested, offered_at + timedelta(seconds=MAX_HOLD_SECONDS)))
 
 
+def is_extended(deadline: datetime, seconds: int, now: datetime) -> bool:
+    """Return whether a deadline grants a request. One for the maximum asks for all the time that is left."""
+    return deadline > now if seconds == MAX_HOLD_SECONDS else deadline >= now + timedelta(seconds=seconds)
+
+
 def format_lease_id(delivery_id: str, token: UUID) -> str:
     """Return the ID of a delivery's lease in the offer with this token."""
     return f"{delivery_id}.{token.hex}"

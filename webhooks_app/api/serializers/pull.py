@@ -131,7 +131,8 @@ class ExtendRequest(_LeasesRequest):
         required=False,
         min_value=1,
         max_value=MAX_HOLD_SECONDS,
-        help_text="How long to keep the messages from now. The default is the time that a pull allows.",
+        help_text="How long to keep the messages from now. The default is the time that a pull allows. "
+        "The maximum keeps them until an hour after their pull.",
     )
 
 

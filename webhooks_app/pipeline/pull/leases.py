@@ -10,7 +10,7 @@ from typing import Final
 
 from ...conf import current
 from ...core.ids import delivery_id
-from ...core.pull import extend_deadline, format_lease_id
+from ...core.pull import extend_deadline, format_lease_id, is_extended
 from ...db.transactions import Tx
 from ..deliveries.ordering import read_leased_ids
 from ..lease.candidates import LeasedRow, read_leases
@@ -63,7 +63,7 @@ def release_deliveries(tx: Tx, ids: Sequence[int], *, max_offer_size: int | None
 
 
 def extend_leases(tx: Tx, endpoint_id: int, keys: Mapping[str, int], seconds: int) -> list[str]:
-    """Extend the leases that are still held, and return the IDs of those that last at least `seconds`.
+    """Extend the leases that are still held, and return the IDs of those whose request is granted.
 
     An ordering group is extended as a whole, so that no other consumer gets one of its earlier events.
     """
@@ -78,7 +78,7 @@ def extend_leases(tx: Tx, endpoint_id: int, keys: Mapping[str, int], seconds: in
         offered_at, until = get_offer_times(row, states.now)
         deadline = extend_deadline(until, requested=requested, offered_at=offered_at)
         rows_by_deadline.setdefault(deadline, []).append(row)
-        if deadline >= requested:
+        if is_extended(deadline, seconds, states.now):
             extended_ids.append(lease_id)
     for deadline, rows in rows_by_deadline.items():
         ids = [key for group in list_groups(tx, rows) for key in group]

@@ -26,7 +26,7 @@ from webhooks_app.ops.doctor import CHECKS, Level
 SHORT_WAITS = {
     "webhooks_app.inbound.processing:CLAIM_DURATION": 2.0,
     "webhooks_app.worker.inbound:CLAIM_DURATION": 2.0,
-    "webhooks_app.worker.inbound:HANDLER_TIMEOUT_SECONDS": 2.0,
+    "webhooks_app.worker.callbacks:TIMEOUT_SECONDS": 2.0,
     "webhooks_app.inbound.triage:HANDOVER_TIME": 0.5,
 }
 # Only the second worker has a handler for `new`, and only the third has one for `missing`.

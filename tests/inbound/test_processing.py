@@ -18,13 +18,14 @@ from tests.support.plans import explained
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app import tasks
+from webhooks_app.core.handler_threads import SHARED_THREADS
 from webhooks_app.db import transactions
 from webhooks_app.db.transactions import db_now
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.inbound import InboundWebhook, Proof, handlers, processing, triage, webhook_handler
 from webhooks_app.models import InboundEvent
-from webhooks_app.worker import inbound, jobs, standalone
-from webhooks_app.worker.inbound import MAX_HANDLER_THREADS, InboundThreads
+from webhooks_app.worker import callbacks, inbound, jobs, standalone
+from webhooks_app.worker.inbound import InboundThreads
 
 State = InboundEvent.State
 
@@ -242,15 +243,15 @@ def test_event_that_keeps_crashing_follows_the_retry_schedule(caplog):
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("position", range(MAX_HANDLER_THREADS))
+@pytest.mark.parametrize("position", range(SHARED_THREADS))
 def test_crashing_event_does_not_make_its_neighbors_fail(position):
     """Every retry is due when the worker starts again, so the jitter does not separate the events."""
     webhook_handler("stripe")(lambda webhook: None)
-    events = [received(event_id=str(number)) for number in range(MAX_HANDLER_THREADS)]
+    events = [received(event_id=str(number)) for number in range(SHARED_THREADS)]
     crashing = events.pop(position)
     pending = InboundEvent.objects.filter(state=State.PENDING)
     while pending.update(next_at=db_now("default")):
-        claimed = processing.claim_events(MAX_HANDLER_THREADS)
+        claimed = processing.claim_events(SHARED_THREADS)
         for event in claimed if crashing not in claimed else ():
             processing.process_event(event)
     neighbors = InboundEvent.objects.exclude(pk=crashing.pk)
@@ -285,12 +286,12 @@ def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> No
         seen.append(webhook.id)
 
     received(event_id="slow")
-    for number in range(8 * MAX_HANDLER_THREADS):
+    for number in range(8 * SHARED_THREADS):
         received(event_id=str(number))
     begin()
     begin()
-    wait_for(lambda: len(seen) == 8 * MAX_HANDLER_THREADS)
-    assert sorted(seen) == sorted(map(str, range(8 * MAX_HANDLER_THREADS)))
+    wait_for(lambda: len(seen) == 8 * SHARED_THREADS)
+    assert sorted(seen) == sorted(map(str, range(8 * SHARED_THREADS)))
     proceed.set()
     wait_for(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
     assert seen[-1] == "slow"
@@ -432,10 +433,10 @@ def test_extending_claims_does_not_scan_pending_events() -> None:
     InboundEvent.objects.bulk_create(waiting)
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE webhooks_app_inboundevent")
-    events = processing.claim_events(MAX_HANDLER_THREADS)
+    events = processing.claim_events(SHARED_THREADS)
     with explained(analyze=True) as plans:
         processing.extend_claims(events)
-    assert plans.most_read("webhooks_app_inboundevent") <= 2 * MAX_HANDLER_THREADS
+    assert plans.most_read("webhooks_app_inboundevent") <= 2 * SHARED_THREADS
 
 
 @pytest.mark.slow
@@ -444,7 +445,7 @@ def test_hung_handlers_release_their_slots(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(processing, "CLAIM_DURATION", timedelta(seconds=1))
-    monkeypatch.setattr(inbound, "HANDLER_TIMEOUT_SECONDS", 0.5)
+    monkeypatch.setattr(callbacks, "TIMEOUT_SECONDS", 0.5)
     seen, proceed = [], threading.Event()
 
     @webhook_handler("stripe")
@@ -453,13 +454,13 @@ def test_hung_handlers_release_their_slots(
             proceed.wait(TIMEOUT_SECONDS)
         seen.append((webhook.id, webhook.attempt))
 
-    for number in range(MAX_HANDLER_THREADS):
+    for number in range(SHARED_THREADS):
         received(event_id=str(number))
     received(event_id="next")
     begin()
-    wait_for(lambda: len(seen) == MAX_HANDLER_THREADS + 1)
-    assert sorted(seen) == [*((str(number), 2) for number in range(MAX_HANDLER_THREADS)), ("next", 1)]
-    assert "timed out. The event will be retried" in caplog.text
+    wait_for(lambda: len(seen) == SHARED_THREADS + 1)
+    assert sorted(seen) == [*((str(number), 2) for number in range(SHARED_THREADS)), ("next", 1)]
+    assert "timed out, and will be repeated" in caplog.text
     proceed.set()
     wait_for(lambda: all(thread.name != "webhooks-handler" for thread in threading.enumerate()))
 
@@ -472,16 +473,16 @@ def test_events_wait_while_the_system_has_no_threads(
     start, refused = threading.Thread.start, []
 
     def refuse(thread: threading.Thread) -> None:
-        if thread.name == "webhooks-handler" and len(refused) < MAX_HANDLER_THREADS:
+        if thread.name == "webhooks-handler" and len(refused) < SHARED_THREADS:
             refused.append(thread)
             raise RuntimeError("can't start new thread")
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
     webhook_handler("stripe")(lambda webhook: None)
-    for number in range(2 * MAX_HANDLER_THREADS):
+    for number in range(2 * SHARED_THREADS):
         received(event_id=str(number))
     begin()
     wait_for(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
-    assert len(refused) == MAX_HANDLER_THREADS
+    assert len(refused) == SHARED_THREADS
     assert set(InboundEvent.objects.values_list("state", "attempts")) == {(State.PROCESSED, 1)}

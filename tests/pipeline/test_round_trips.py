@@ -14,7 +14,7 @@ from webhooks_app.db.transactions import Tx, db_now, run_transaction
 from webhooks_app.models import Attempt, PipelineLock
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
-from webhooks_app.pipeline.reporting.listeners import take_calls
+from webhooks_app.pipeline.reporting.listener_calls import CallQueue
 from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import polling
@@ -82,14 +82,17 @@ def test_round_trips_of_a_backlog_are_per_batch(receiver):
     assert Attempt.objects.filter(status="succeeded").count() == 60
 
 
-def test_listener_call_takes_two_round_trips():
+def test_listener_call_is_finished_and_the_next_one_claimed_in_one_round_trip():
     on_event()(lambda event: None)
+    on_event("other.*")(lambda event: None)
     events = emit_for("acme", 2)
     fan_out_batch(ALIAS, ALIAS)
-    calls = take_calls(ALIAS)
-    next(calls)  # The first call also checks the connection.
-    trips, call = count_round_trips(next, calls)
-    assert (trips, call.event.event_id) == (2, events[1].id)
+    queue = CallQueue()
+    queue.look_again()
+    first = queue.advance([])  # This also checks the connection, and reads the time.
+    trips, (call,) = count_round_trips(queue.advance, first)
+    assert (trips, call.event.event_id) == (1, events[1].id)
+    assert count_round_trips(queue.advance, [call]) == (1, [])
 
 
 @pytest.mark.parametrize("value", ["'; SELECT 1; --", "a\\'b %s $1 é😀", "", b"\x00'\\\xff", -1, 0.5, None])

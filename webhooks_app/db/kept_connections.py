@@ -23,9 +23,10 @@ class _Idle(NamedTuple):
 
 
 class KeptConnections:
-    """The open connections that no thread is using."""
+    """The open connections that no thread is using. Each may live `extra_seconds` beyond CONN_MAX_AGE."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, extra_seconds: float = 0.0) -> None:
+        self._extra_seconds = extra_seconds
         self._lock = threading.Lock()
         self._idle: list[_Idle] = []
 
@@ -40,7 +41,11 @@ class KeptConnections:
         try:
             for connection in kept:
                 _adopt(connection)
+            deadlines = {connection.alias: connection.close_at for connection in kept}
             yield
+            for connection in connections.all(initialized_only=True):
+                if connection.close_at not in (None, deadlines.get(connection.alias)):  # It is new.
+                    connection.close_at += self._extra_seconds
             reusable = [each for each in connections.all(initialized_only=True) if _prepare_for_reuse(each)]
         except BaseException:
             connections.close_all()

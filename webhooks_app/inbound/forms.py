@@ -14,6 +14,8 @@ from urllib.parse import unquote_plus
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils.http import parse_header_parameters
 
+from ..core.json.numbers import parse_exact_float
+
 URLENCODED, MULTIPART = "application/x-www-form-urlencoded", "multipart/form-data"
 # Mailgun's signature is a form field, so a form must be parsed before it can be verified. These limits
 # restrict how much work a forged request can cause.
@@ -52,7 +54,8 @@ def parse_form(body: bytes, content_type: str) -> dict[str, Any]:
     """
     fields = parse_fields(body, content_type)
     try:
-        data = json.loads(fields["payload"]) if fields.keys() == {"payload"} else None
+        is_json = fields.keys() == {"payload"}
+        data = json.loads(fields["payload"], parse_float=parse_exact_float) if is_json else None
     except ValueError:
         return fields
     return data | fields if isinstance(data, dict) else fields

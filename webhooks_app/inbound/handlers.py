@@ -13,12 +13,13 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from inspect import iscoroutinefunction
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils import timezone
 from django.utils.functional import Promise
 
+from ..core.json.numbers import parse_exact_float
 from ..exceptions import ConfigurationError
 from ..runtime.callbacks import get_function_name
 from ..runtime.logs import LogLimiter
@@ -62,7 +63,7 @@ class InboundWebhook:
         content_type = self.headers.get("content-type", "")
         if has_form_body(self.body, content_type):
             return parse_form(self.body, content_type)
-        return json.loads(self.body)
+        return json.loads(self.body, parse_float=parse_exact_float)
 
     @property
     def files(self) -> dict[str, SimpleUploadedFile]:
@@ -76,19 +77,25 @@ class InboundWebhook:
 
 
 Handler = Callable[[InboundWebhook], object]
+LockFunction = Callable[[InboundWebhook], str | int | UUID | None]
 
 
 @dataclass(frozen=True, slots=True)
-class _Registration:
+class Registration:
+    """A handler, and the events that it is for."""
+
     provider: str
     types: tuple[str, ...]
     handler: Handler
+    lock: LockFunction | None = field(default=None, compare=False)
 
     @property
     def path(self) -> str:
+        """The name that identifies the handler in every process."""
         return get_function_name(self.handler)[-MAX_NAME_LENGTH:]
 
     def matches(self, provider: str, event_type: str, headers: Mapping[str, str]) -> bool:
+        """Return whether the handler is for an event."""
         if self.provider != provider:
             return False
         # GitHub's own name for an event lacks the action. The header identifies an account of any name.
@@ -116,10 +123,12 @@ def _matches(pattern: str, event_type: str) -> bool:
     return fnmatchcase(event_type, as_glob) or fnmatchcase(event_type, as_text)
 
 
-_entries: list[_Registration] = []
+_entries: list[Registration] = []
 
 
-def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
+def webhook_handler(
+    provider: str, *types: str, lock: LockFunction | None = None
+) -> Callable[[Handler], Handler]:
     """Register a function that handles a provider's webhooks.
 
     The handler runs in a worker, in a transaction that commits exactly once per event. Matching handlers are
@@ -129,10 +138,16 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     Args:
         provider: The provider's name in the URL and in INBOUND_SECRETS, such as `stripe`.
         types: Event types or patterns, such as `invoice.paid` or `invoice.*`. By default, all types match.
+        lock: A function that takes the webhook and returns a key, or None. Only one event at a time is
+            handled for each key, in no guaranteed order.
 
     Raises:
-        ConfigurationError: A type is not a string, or the function is asynchronous.
+        ConfigurationError: A type is not a string, `lock` is no function, or a function is asynchronous.
     """
+    if lock is not None and (not callable(lock) or iscoroutinefunction(lock)):
+        raise ConfigurationError(
+            "webhook_handler: lock must be a synchronous function that takes the webhook"
+        )
     for pattern in types:
         if not isinstance(pattern, str):
             raise ConfigurationError(
@@ -149,7 +164,7 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
             raise ConfigurationError(
                 f"{get_function_name(handler)} is asynchronous; handlers must be synchronous"
             )
-        entry = _Registration(provider, types, handler)
+        entry = Registration(provider, types, handler, lock)
         if entry not in _entries:
             _entries.append(entry)
         return handler
@@ -157,15 +172,15 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     return register
 
 
-def match_handlers(provider: str, event_type: str, headers: Mapping[str, str]) -> dict[str, Handler]:
+def match_handlers(provider: str, event_type: str, headers: Mapping[str, str]) -> dict[str, Registration]:
     """Return this process's handlers for an event by name, in the order of their registration."""
-    handlers: dict[str, Handler] = {}
+    handlers: dict[str, Registration] = {}
     counts: Counter[str] = Counter()
     for entry in _entries:
         if entry.matches(provider, event_type, headers):
             path = entry.path
             counts[path] += 1  # Lambdas and closures can share a path.
-            handlers[path if counts[path] == 1 else f"{path}#{counts[path]}"] = entry.handler
+            handlers[path if counts[path] == 1 else f"{path}#{counts[path]}"] = entry
     return handlers
 
 

@@ -20,6 +20,7 @@ from ..db.routers import APP_LABEL, get_handler_database
 from ..db.transactions import open_cursor
 from ..events import write_waiting_events
 from ..models import HandlerRun, InboundEvent
+from .locks import LockTaken, try_lock
 from .lost_writes import WriteWatch
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -54,10 +55,10 @@ def read_runs(event: InboundEvent) -> dict[str, bool]:
     return {name: bool(has_unfinished_callbacks) for name, has_unfinished_callbacks in rows}
 
 
-def call_once(event: InboundEvent, name: str, call: Callable[[], None]) -> bool:
+def call_once(event: InboundEvent, name: str, call: Callable[[], None], lock_key: int | None = None) -> bool:
     """Call a handler in a transaction, and return whether it has unfinished callbacks.
 
-    After an exception, the handler must be retried.
+    After an exception, the handler must be retried. LockTaken means that it has not been called.
     """
     alias = get_handler_database()
     run = HandlerRun(event_received_at=event.received_at, event_key=event.pk, handler=name)
@@ -68,6 +69,8 @@ def call_once(event: InboundEvent, name: str, call: Callable[[], None]) -> bool:
             aliases = [alias, *(other for other in _list_atomic_aliases() if other != alias)]
             for each in aliases:
                 stack.enter_context(_commit_and_run_callbacks(each, callback_errors))
+            if lock_key is not None and not try_lock(lock_key):
+                raise LockTaken
             earlier_count = _count_callbacks(aliases)
             _call_and_check_transactions(aliases, call)
             for each in aliases:  # A serializer's error must precede the first of the commits.

@@ -68,15 +68,15 @@ def build_response_body(provider: Provider, request: InboundRequest) -> str:
 
 def store_request(
     provider_name: str, tenant: str | None, provider: Provider, request: InboundRequest
-) -> None:
-    """Store the new events of a request, count the duplicates and wake the workers."""
+) -> list[str]:
+    """Store the new events of a request, count the duplicates and wake the workers. Return all their IDs."""
     events = parse_events(provider, request)
     headers = select_headers(provider, request)
     with _trace_request(provider_name, tenant, len(events)) as columns:
         if is_unparsed(events):
             events = [replace(events[0], id=compute_request_id(request))]
             columns["unparsed_request"] = encrypt_request(events[0].id, request)
-        store_events(provider_name, tenant, events, headers, **columns)
+        return store_events(provider_name, tenant, events, headers, **columns)
 
 
 @contextmanager
@@ -101,10 +101,13 @@ def store_events(
     events: Sequence[ProviderEvent],
     headers: Mapping[str, str],
     **columns: str | datetime | None,
-) -> None:
-    """Store the events that are new, with the values of any further columns, and count the duplicates."""
+) -> list[str]:
+    """Store the events that are new, with the values of any further columns, and count the duplicates.
+
+    Return the IDs under which the events are stored.
+    """
     if not events:
-        return
+        return []
     column_types = _COLUMN_TYPES | get_column_types(InboundEvent, ", ".join(columns))
     alias, account = current().DATABASE, (provider_name, tenant or "")
     # Most requests never use this queryset, and building it would take a fifth of their time.
@@ -137,6 +140,7 @@ def store_events(
             rows, {str(event_id): (name, body) for _, _, event_id, name, body, *_ in values}
         )
     publisher.wake_on_commit(alias, publisher.RUN_JOBS)
+    return list(assigned)
 
 
 def select_headers(provider: Provider, request: InboundRequest) -> dict[str, str]:

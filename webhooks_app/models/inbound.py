@@ -7,6 +7,8 @@ from django.db.models.functions import Now
 # The errors of an event whose attempt ended without a result, and of one whose handler the worker lacked.
 WORKER_LOST = "worker_lost"
 HANDLER_MISSING = "handler_missing"
+# The error of an event that has waited for a handler's lock for so long that its holder may be hung.
+LOCK_UNAVAILABLE = "lock_unavailable"
 # The error of an event whose handler has committed, but whose `on_commit()` callbacks have not all returned.
 ON_COMMIT_FAILED = "on_commit_failed"
 # The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
@@ -52,6 +54,8 @@ class InboundEvent(models.Model):
     repeats = models.PositiveIntegerField(default=0, help_text="The number of duplicates received.")
     next_at = models.DateTimeField(null=True, db_default=Now())
     claim = models.UUIDField(null=True)
+    # The lock that the event waits for. See `inbound.locks`.
+    lock_key = models.BigIntegerField(null=True)
     error = models.CharField(max_length=200, default="")
     received_at = models.DateTimeField(db_default=Now())
     started_at = models.DateTimeField(null=True, help_text="When the latest attempt started.")
@@ -65,6 +69,15 @@ class InboundEvent(models.Model):
         ]
         indexes = [
             models.Index(fields=["next_at"], name="webhooks_inbound_due", condition=Q(state="pending")),
+            # See `inbound.turns`. The second condition keeps other queries off this index.
+            models.Index(
+                fields=["provider", "tenant_id", "next_at"],
+                name="webhooks_inbound_turns",
+                condition=Q(state="pending", provider__gt=""),
+            ),
+            models.Index(
+                fields=["lock_key", "id"], name="webhooks_inbound_lock", condition=Q(lock_key__isnull=False)
+            ),
             models.Index(fields=["received_at"], name="webhooks_inbound_age"),
             # Used to erase a tenant's data. The index stays empty in projects without tenants.
             models.Index(

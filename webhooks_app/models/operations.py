@@ -114,9 +114,9 @@ class DeferredPoll(models.Model):
 
 
 class ListenerCall(models.Model):
-    """A call of an `on_event` listener that has not started.
+    """A call of an `on_event` listener that has not finished.
 
-    Fan-out writes the row together with the event's deliveries. A worker deletes it just before the call.
+    Fan-out writes the row together with the event's deliveries. A worker deletes it after the call.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -126,10 +126,16 @@ class ListenerCall(models.Model):
     event_id = models.CharField(max_length=64)
     endpoint_count = models.IntegerField()
     created_at = models.DateTimeField()
+    attempts = models.SmallIntegerField(default=0, db_default=0)
+    # When the claim of the worker that makes the call expires.
+    claimed_until = models.DateTimeField(null=True)
 
     class Meta:
         default_permissions = ()
-        indexes = [models.Index(fields=["event_id"], name="webhooks_call_by_event")]
+        indexes = [
+            models.Index(fields=["event_id"], name="webhooks_call_by_event"),
+            models.Index(fields=["listener", "id"], name="webhooks_call_by_listener"),
+        ]
 
     def __str__(self) -> str:
         return f"call of {self.listener} for {self.event_id}"

@@ -1,4 +1,4 @@
-"""Test helpers that capture emitted events instead of sending them."""
+"""Test helpers that capture emitted events instead of sending them, and that pass events to handlers."""
 
 import asyncio
 import json
@@ -27,6 +27,7 @@ from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
 from ..pipeline.delays import cancellation
 from ..pipeline.emitting.emit import Draft, EventRef, append_to_outbox
+from .inbound import receive
 from .providers import build_provider_request
 
 __all__ = [
@@ -35,6 +36,7 @@ __all__ = [
     "CapturedEvents",
     "build_provider_request",
     "captured_events",
+    "receive",
 ]
 
 logger = logging.getLogger("webhooks_app.testing")

@@ -13,7 +13,7 @@ from ..pipeline import publisher
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from ..pipeline.lease.claim import claim_deliveries
 from ..pipeline.master_keys import may_take_work
-from ..pipeline.reporting import announce, listeners
+from ..pipeline.reporting import announce, listener_calls
 from ..pipeline.reporting.operational_events import resolve_partners
 from ..pipeline.scheduling.admission import Capacity
 from ..pipeline.scheduling.scheduler_state import clear_backoffs
@@ -78,8 +78,7 @@ def fan_out() -> int:
                 events += result.events
                 if not result.has_more:
                     break
-    for call in listeners.take_calls(alias):
-        call.run()
+    listener_calls.make_calls()
     return events
 
 

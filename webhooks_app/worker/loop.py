@@ -47,7 +47,7 @@ from ..runtime.instrumentation import instrumentation
 from ..scrubbing import protect_error_reports
 from . import polling
 from .background import hold_per_process
-from .listener_calls import ListenerThread
+from .listener_calls import ListenerThreads
 from .process import dedicate_connections, raise_file_limit
 from .recorder import Recorder
 from .schedule import Schedule, SharedTimes
@@ -119,7 +119,7 @@ class Worker:
         self._outbox_outages: dict[str, Recovery] = {}
         self._outage = _create_outage()
         self._stopping = threading.Event()
-        self._listeners = ListenerThread()
+        self._listeners = ListenerThreads()
         self._thread = threading.Thread(target=self._run, name="webhooks-worker", daemon=True)
         self._thread.start()
 
@@ -219,7 +219,7 @@ class Worker:
             self._since = EPOCH  # Find the old poll times that a slow transaction committed late.
             self._may_work = None
             self.configs.evict_expired()
-            self._listeners.log_slow_call()
+            self._listeners.log_slow_calls()
             refresh_connections()
 
     def _handle_error(self, error: Exception, outage: Outage) -> None:

@@ -9,9 +9,12 @@ from typing import Any
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
+from django.utils import translation
+from django.utils.timezone import activate, get_current_timezone_name
 
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import Receiver
+from tests.support.plans import explained
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app import on_event, remove_tenant, withdraw_events
@@ -25,6 +28,7 @@ from webhooks_app.ops.problems import find_problems
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.fan_out.match import plan_batch
 from webhooks_app.pipeline.reporting import listeners
+from webhooks_app.pipeline.reporting.listener_calls import CallQueue, has_waiting_calls
 from webhooks_app.pipeline.reporting.listeners import FannedOut
 from webhooks_app.worker import inline, listener_calls, loop
 
@@ -123,21 +127,123 @@ def test_waiting_call_does_not_go_to_a_new_listener_with_the_same_path(monkeypat
     assert calls == ["order.*"]
 
 
-def test_interruption_loses_only_the_call_in_progress():
+def test_interrupted_call_is_repeated(clock):
     calls = []
 
     @on_event()
     def die_once(event):
-        calls.append(("first", event.event_id))
+        calls.append(event.event_id)
         if len(calls) == 1:
             raise KeyboardInterrupt
 
-    on_event()(lambda event: calls.append(("second", event.event_id)))
-    events = emit_for("acme", 2)
+    first, second = emit_for("acme", 2)
     with pytest.raises(KeyboardInterrupt):
         inline.run()
     inline.run()
-    assert calls == [(name, event.id) for event in events for name in ("first", "second")]
+    assert calls == [first.id, second.id]
+    clock.advance(seconds=61)
+    inline.run()
+    assert calls == [first.id, second.id, first.id]
+    assert not ListenerCall.objects.exists()
+
+
+@pytest.mark.parametrize("position", [0, 1, 2])
+def test_call_that_ends_its_worker_is_reported_and_fails_alone(clock, position):
+    """Each crash interrupts all calls that the worker has claimed."""
+    functions = [on_event()(lambda event: None) for _ in range(3)]
+    emit_for("acme")
+    fan_out_without_calls()
+    crash_count = 0
+    for _ in range(6):
+        queue = CallQueue()
+        queue.look_again()
+        calls = queue.advance([])
+        while calls and all(call.listener.function is not functions[position] for call in calls):
+            calls = queue.advance(calls)
+        crash_count += bool(calls)
+        clock.advance(seconds=61)
+    name = listeners.list_listener_names()[position]
+    assert (crash_count, list(ListenerCall.objects.values_list("listener", flat=True))) == (3, [name])
+    waiting, abandoned = check_calls()
+    assert (waiting.level, abandoned.level) == (Level.OK, Level.WARNING)
+    assert f"interrupted 3 times, and are not repeated (1 of {name})" in abandoned.message
+    assert "check_listeners interrupted listeners" in find_problems(db_now("default"))
+    assert not has_waiting_calls()
+    ListenerCall.objects.update(attempts=0)
+    inline.run()
+    assert not ListenerCall.objects.exists()
+
+
+def test_inline_call_neither_gets_nor_changes_the_language_of_its_caller():
+    languages = []
+
+    @on_event()
+    def switch_language(event):
+        languages.append(translation.get_language())
+        translation.activate("de")
+
+    default = translation.get_language()
+    emit_for("acme", 2)
+    with translation.override("fr"):
+        inline.run()
+        assert (languages, translation.get_language()) == ([default] * 2, "fr")
+
+
+@pytest.mark.django_db(transaction=True)
+def test_listeners_of_a_worker_inherit_neither_state_nor_delays():
+    state = threading.local()
+    proceed = threading.Event()
+    seen = []
+    database_connections = set()
+    on_event()(lambda event: proceed.wait(TIMEOUT_SECONDS))
+
+    @on_event()
+    def change_state(event):
+        seen.append(
+            (event.event_id, translation.get_language(), get_current_timezone_name(), dict(vars(state)))
+        )
+        translation.activate("de")
+        activate("Asia/Tokyo")
+        state.tenant = event.tenant_id
+        assert event.data() is not None
+        database_connections.add(connection.connection)
+
+    events = emit_for("acme", 5)
+    worker = loop.Worker()
+    try:
+        wait_for(lambda: len(seen) == 5, TIMEOUT_SECONDS / 2)
+    finally:
+        proceed.set()
+        assert worker.drain(TIMEOUT_SECONDS)
+    clean = (translation.get_language(), get_current_timezone_name(), {})
+    assert seen == [(event.id, *clean) for event in events]
+    assert len(database_connections) < 3
+
+
+@pytest.mark.pg
+@pytest.mark.slow
+@pytest.mark.parametrize("is_analyzed", [False, True])
+def test_claim_does_not_read_the_backlog_of_another_listener(is_analyzed):
+    on_event("backlog.*")(repr)
+    on_event("order.*")(ascii)
+    values = {
+        "listener": "builtins.repr",
+        "event_id": "e",
+        "endpoint_count": 0,
+        "created_at": db_now("default"),
+    }
+    event, _ = emit_for("acme", 2)  # EXPLAIN claims one call too.
+    ListenerCall.objects.bulk_create(ListenerCall(**values) for _ in range(5_000))
+    fan_out_without_calls()
+    ListenerCall.objects.update(event_id=event.id)
+    if is_analyzed:
+        with connection.cursor() as cursor:
+            cursor.execute("ANALYZE webhooks_app_listenercall")
+    queue = CallQueue()
+    queue.look_again()
+    with explained(analyze=True) as plans:
+        assert len(queue.advance([])) == 2
+    assert plans.most_read("webhooks_app_listenercall") <= 4
 
 
 def test_call_waits_for_a_worker_that_has_its_listener(monkeypatch):
@@ -222,7 +328,7 @@ def test_project_without_listeners_runs_no_statement_for_them(receiver, monkeypa
     emit_for(EndpointFactory().tenant_id)
     with CaptureQueriesContext(connection) as queries:
         inline.run()
-        assert not listeners.has_waiting_calls()
+        assert not has_waiting_calls()
         find_problems(db_now("default"))
     assert Delivery.objects.get().state == "delivered"
     assert "listenercall" not in str(list(queries))

@@ -73,6 +73,11 @@ def loads_exact(document: str | bytes) -> Any:
     return _PARSER.parse(document)
 
 
+def parse_exact_float(text: str) -> float:
+    """The `parse_float` argument of `json.loads()` that keeps a number's digits for `ExactEncoder`."""
+    return _PARSER.parse_float(text)
+
+
 class ExactEncoder(json.JSONEncoder):
     """A JSON encoder that writes each `ExactNumber` with its original digits."""
 

@@ -59,12 +59,32 @@ def credit_slowly(webhook):
     credit("sales", webhook)
 
 
+def credit_and_hang(webhook):
+    """Hold the account's row lock until the test lets the handlers continue."""
+    for book in ("sales", "tax", "bonus"):
+        credit(book, webhook)
+    Path(FOLDER, "hung").touch()
+    while not Path(FOLDER, "continue").exists():
+        time.sleep(0.05)
+
+
+def create_customer(webhook):
+    with connections[ALIAS].cursor() as cursor:
+        cursor.execute("SELECT FROM customer WHERE name = %s", [webhook.data["name"]])
+        is_new = not cursor.rowcount
+        time.sleep(0.5 if is_new else 0.01)
+        if is_new:
+            cursor.execute("INSERT INTO customer VALUES (%s)", [webhook.data["name"]])
+
+
 def register(release):
     """The outdated release lacks one handler."""
     for handler in (credit_sales, credit_tax, credit_bonus):
         if release == "current" or handler is not credit_tax:
             webhook_handler("github", "payment")(handler)
     webhook_handler("github", "slow")(credit_slowly)
+    webhook_handler("github", "flood")(credit_and_hang)
+    webhook_handler("shopify", lock=lambda webhook: webhook.data["name"])(create_customer)
 
 
 if RELEASE:

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.long
 
 BOOKS = ("sales", "tax", "bonus")
 CUSTOMERS = range(10)
+SHOPS = ("acme", "birch", "cedar")
 KILL_POINTS = ("before_commit", "after_commit", "between_handlers")
 
 
@@ -43,6 +44,7 @@ class Bank:
         }
         with connections[ALIAS].cursor() as cursor:
             cursor.execute("CREATE TABLE account (book text, customer integer, balance bigint DEFAULT 0)")
+            cursor.execute("CREATE TABLE customer (name text PRIMARY KEY)")
             cursor.executemany("INSERT INTO account VALUES (%s, %s)", list(product(BOOKS, CUSTOMERS)))
 
     def start_worker(self, worker_class, release, **options):
@@ -62,6 +64,13 @@ class Bank:
         assert response.status_code == 200
         self.sent[customer] += amount
 
+    def send_new_customer(self, number):
+        """Send another provider's event. Its tenants can have threads of their own."""
+        body = json.dumps({"name": "new"})
+        headers = {**headers_of("shopify", str(number), body), "x-shopify-topic": "customers/create"}
+        url = f"/webhooks/in/shopify/{SHOPS[number % len(SHOPS)]}/"
+        assert Client().post(url, body, "application/json", headers=headers).status_code == 200
+
     def send_traffic(self, count):
         for _ in range(count):
             self.send(failures=random.choice((0, 0, 0, 1, 4)))
@@ -79,13 +88,28 @@ class Bank:
 
 @pytest.mark.parametrize(("worker_class", "queue"), [(Worker, "celery"), (DefaultRunCommand, "notify")])
 def test_every_balance_is_exact(make_stage, own_postgres, redis_url, worker_class, queue):
-    options = {"QUEUE": queue, "INBOUND_SECRETS": {"github": SECRET}}
+    accounts = ["github", *(f"shopify/{shop}" for shop in SHOPS)]
+    options = {"QUEUE": queue, "INBOUND_SECRETS": dict.fromkeys(accounts, SECRET)}
     bank = Bank(make_stage(redis_broker(redis_url), postgres=own_postgres.url, **options))
     stage = bank.stage
 
     bank.start_worker(worker_class, "outdated")
     bank.send_traffic(20)
     worker = bank.start_worker(worker_class, "current")
+
+    # A flood of one provider's handlers hangs, or waits for the row locks of those that hang.
+    for _ in range(120):
+        bank.send("flood")
+    stage.until((stage.folder / "hung").exists, "a handler hangs")
+    for number in range(50):
+        bank.send_new_customer(number)
+    creations = InboundEvent.objects.filter(provider="shopify")
+    stage.until(lambda: not creations.filter(state="pending").exists(), "the other provider is finished")
+    assert list(creations.values_list("state", "attempts")) == [("processed", 1)] * 50
+    assert stage.rows("SELECT name FROM customer") == [("new",)]
+    assert bank.pending.filter(type="flood").count() == 120
+    (stage.folder / "continue").touch()
+
     for point in KILL_POINTS:
         # The outdated worker may call the handler first, so several events ask for the kill.
         def has_killed(point=point):

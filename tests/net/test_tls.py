@@ -12,6 +12,16 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
 
 from tests.support.net.sending import HOST, LOOPBACK, SHORT_TIMEOUT, only_curl, only_requests, request_to
 from tests.support.net.servers import OK, Server, answers, answers_once, drips_tls_record, hangs
@@ -57,6 +67,31 @@ def test_bad_certificates(serve, transport_to, authority, make, detail):
     result = transport_to(server).post(https(server))
     assert (result.error, result.detail, result.http_status) == ("tls", detail, None)
     assert server.requests == []
+
+
+def test_certificate_for_clients_is_not_blamed_on_the_host_name(serve, transport_to, authority):
+    """`trustme` issues only certificates that servers may use, so this one is built by hand."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    issuer = x509.load_pem_x509_certificate(authority.trusted.cert_pem.bytes())
+    issuer_key = load_pem_private_key(authority.trusted.private_key_pem.bytes(), None)
+    certificate = (
+        x509.CertificateBuilder(issuer.subject, x509.Name.from_rfc4514_string(f"CN={HOST}"), key.public_key())
+        .serial_number(1)
+        .not_valid_before(PAST)
+        .not_valid_after(FUTURE)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(HOST)]), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.public_key()), critical=False
+        )
+        .add_extension(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
+        .sign(issuer_key, SHA256())
+    )
+    key_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.LeafCert(key_pem, certificate.public_bytes(Encoding.PEM), []).configure_cert(context)
+    server = serve(answers(OK), context=context)
+    result = transport_to(server).post(https(server))
+    assert (result.error, result.detail) == ("tls", "certificate_26")
 
 
 def test_old_protocol(serve, transport_to, authority):

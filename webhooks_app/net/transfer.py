@@ -22,9 +22,9 @@ from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
 from .proxy import UNREACHABLE_STATUSES, Proxy, TunnelRefused, format_host
 from .request import Certificates, NetOptions, Request
 from .responses import (
-    CERTIFICATE_ERRORS,
     UNREACHABLE_ERRNOS,
     Failure,
+    classify_certificate_error,
     classify_tls_alert,
     sanitize_body,
     sanitize_headers,
@@ -409,8 +409,9 @@ class Transfer:
             is_unreachable = getinfo(pycurl.OS_ERRNO) in UNREACHABLE_ERRNOS
             return Failure("connect", "unreachable" if is_unreachable else "refused")
         if code == pycurl.E_PEER_FAILED_VERIFICATION:
-            detail = CERTIFICATE_ERRORS.get(getinfo(pycurl.SSL_VERIFYRESULT))
-            return Failure("tls", detail or "wrong_host")
+            # libcurl checks the host name itself. OpenSSL's result is then 0 (valid) or 1 (unspecified).
+            result = getinfo(pycurl.SSL_VERIFYRESULT)
+            return classify_certificate_error(result) if result > 1 else Failure("tls", "wrong_host")
         if alert := classify_tls_alert(message):
             return Failure("tls", alert)
         is_disconnected = code == pycurl.E_SSL_CONNECT_ERROR and any(

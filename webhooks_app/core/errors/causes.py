@@ -139,7 +139,10 @@ _CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
     ),
     "wrong_host": (
         translatable("{possessive} certificate does not match the host name."),
-        translatable("Install a certificate for the host name in the endpoint's URL."),
+        translatable(
+            "Install a certificate that lists the host name in the endpoint's URL as a subject alternative "
+            "name."
+        ),
     ),
     "self_signed": (
         translatable("{possessive} certificate is self-signed."),

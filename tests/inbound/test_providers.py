@@ -136,10 +136,18 @@ def test_shopify_signed_query_string_is_rejected(shown: str) -> None:
         assert is_accepted(replace(sample, body=body, headers=headers)) is is_webhook
 
 
-@pytest.mark.parametrize("region", ["us-east-1", "us-gov-west-1", "ap-southeast-5", "cn-north-1"])
-def test_certificate_urls_of_all_aws_regions_are_accepted(region: str, fetched: list[str]) -> None:
+@pytest.mark.parametrize(
+    "host",
+    [
+        "us-east-1.amazonaws.com",
+        "us-gov-west-1.amazonaws.com",
+        "ap-southeast-5.amazonaws.com",
+        "cn-north-1.amazonaws.com.cn",
+        "eusc-de-east-1.amazonaws.eu",
+    ],
+)
+def test_certificate_urls_of_all_aws_regions_are_accepted(host: str, fetched: list[str]) -> None:
     sample = REQUESTS["sns, version 2"]
-    host = f"{region}.amazonaws.com{'.cn' if region.startswith('cn-') else ''}"
     assert is_accepted(replace(sample, body=sample.body.replace("eu-west-1.amazonaws.com", host)))
     assert host in fetched[0]
 
@@ -154,6 +162,9 @@ def test_certificate_urls_of_all_aws_regions_are_accepted(region: str, fetched: 
         "https://bucket.s3.amazonaws.com/SimpleNotificationService-0f.pem",
         "https://sns.s3.amazonaws.com/SimpleNotificationService-0f.pem",
         "https://sns.s3-us-west-2.amazonaws.com/SimpleNotificationService-0f.pem",
+        "https://sns.s3.amazonaws.eu/SimpleNotificationService-0f.pem",
+        "https://sns.s3-eusc-de-east-1.amazonaws.eu/SimpleNotificationService-0f.pem",
+        "https://sns.eusc-de-east-1.amazonaws.eu.evil.example/SimpleNotificationService-0f.pem",
         "http://sns.eu-west-1.amazonaws.com/SimpleNotificationService-0f.pem",
         "https://sns.eu-west-1.amazonaws.com/SimpleNotificationService-0f.pem\\n",
     ],

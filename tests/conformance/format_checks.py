@@ -50,6 +50,9 @@ def check(scheme: str, endpoint: Endpoint, secret: str, request: Request) -> Non
         (public,) = public_keys(endpoint).values()
         key = Ed25519PublicKey.from_public_bytes(base64.b64decode(public.removeprefix("whpk_")))
         key.verify(base64.b64decode(signature), signed)
+    elif scheme == "v2a":
+        keys = [key for key in public_keys(endpoint).values() if key.startswith("whpk_")]
+        standardwebhooks.WebhookAsymmetric(endpoint.public_id, keys).verify(request.body, headers)
     elif scheme == "django-webhook":
         signed = f"{headers['django-webhook-request-timestamp']}:".encode() + request.body
         assert headers["django-webhook-signature-v1"] == hmac.digest(secret.encode(), signed, "sha256").hex()

@@ -83,7 +83,7 @@ def test_all_schemes_together(db: None, consumer: Consumer, emit: Emit):
     for scheme in SCHEMES:
         if scheme != "v1a":  # its key is one of several here
             check(scheme, registration.endpoint, registration.secret, request)
-    assert [part[:3] for part in request.headers["webhook-signature"].split(" ")] == ["v1,", "v1a"]
+    assert [part[:3] for part in request.headers["webhook-signature"].split(" ")] == ["v1,", "v1a", "v2a"]
 
 
 def test_endpoint_switches_scheme(endpoint: Endpoint, consumer: Consumer, emit: Emit):

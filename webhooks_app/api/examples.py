@@ -72,7 +72,7 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "event_versions": {"order.paid": 2},
     "EventType.title": "An order was paid",
     "PortalLink.link": "https://www.example.com/webhooks/portal/enter/TOKEN/",
-    "VerificationKey.signing": ["v1a"],
+    "VerificationKey.signing": ["v2a"],
     "VerificationKey.public_key": "whpk_11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
     "JsonWebKey.kid": f"whk{_ID_SUFFIX}.1",
     "JsonWebKey.x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",

@@ -49,9 +49,9 @@ _IMMUTABLE_HINT = "Cannot be changed. Create another webhook instead."
 _SECRET_PATTERN = rf"(?:[\s\S]{{{TextSecret.MIN_LENGTH},}}|\s*\$\{{.+\}}\s*)"
 _MAX_SCHEMES = 20
 _SIGNING_KEY_HELP = (
-    "Your own secret, in the form `whsec_…`. For the schemes `v1a` and `rfc9421`, send a private key in the "
-    "form `whsk_…`. The schemes `sha256` and `django-webhook` accept plain text of at least 12 characters. "
-    "Default: a generated secret."
+    "Your own secret, in the form `whsec_…`. For the schemes `v2a`, `v1a` and `rfc9421`, send a private key "
+    "in the form `whsk_…`. The schemes `sha256` and `django-webhook` accept plain text of at least 12 "
+    "characters. Default: a generated secret."
 )
 
 
@@ -282,9 +282,9 @@ class WebhookCreate(WebhookInput):
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
         example='["v1"]',
-        help_text="The signature schemes. `v1a` and the `rfc9421` schemes are verified with a public "
-        "key, and the others with a shared secret. The default depends on the webhook's "
-        "policy.",
+        help_text="The signature schemes. `v2a`, the older `v1a` and the `rfc9421` schemes are verified with "
+        "a public key, and the others with a shared secret. For `v2a`, the receiver also needs the webhook's "
+        "`id`. The default depends on the webhook's policy.",
     )
     environment = Choice(
         choices=ENVIRONMENTS,
@@ -391,7 +391,7 @@ class RotateSecret(StrictSerializer):
     signing = Array(
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
-        example='["v1a"]',
+        example='["v2a"]',
         help_text="The new signature schemes. Default: the current schemes.",
     )
     keep_secret = Boolean(

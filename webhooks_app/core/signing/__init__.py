@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ..http.headers import SIGNATURE
-from . import django_webhook, rfc9421, sha256, svix, v1, v1a
+from . import django_webhook, rfc9421, sha256, svix, v1, v1a, v2a
 from .base import Headers, SignatureScheme, SigningError, SigningKey, UnsignedRequest
 from .keys import KEY_CLASSES, PLACEHOLDER_KEY, Key
 
@@ -13,6 +13,7 @@ SCHEMES: Final[Mapping[str, SignatureScheme]] = {
     for scheme in (
         v1.StandardHmac(),
         v1a.StandardEd25519(),
+        v2a.StandardEd25519Digest(),
         sha256.BodyHmac(),
         rfc9421.MessageSignature(),
         rfc9421.Es256MessageSignature(),

@@ -1,4 +1,4 @@
-"""`v1a`: Ed25519 over the same content as `v1`. The receiver needs only the public key, not a secret."""
+"""`v1a`: Ed25519 over the same content as `v1`. Standard Webhooks has deprecated it in favor of `v2a`."""
 
 import binascii
 from collections.abc import Iterator, Sequence
@@ -12,7 +12,7 @@ class StandardEd25519(SignatureScheme):
     """Signs the ID, the timestamp and the body."""
 
     name = "v1a"
-    label = "Standard Webhooks (Ed25519)"
+    label = "Older Standard Webhooks (Ed25519)"
     key_type = ED25519
 
     def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:

@@ -109,7 +109,7 @@ def test_local_receiver_prints_each_event_once(requests):
     output = io.StringIO()
     command = Command(stdout=output)
     command.secret, command.status, command.accepted_keys = SECRET, 204, set()
-    assert [command._receive("POST", "/", headers_of(each), each.body) for each in requests] == [204, 204]
+    assert [command._receive("POST", "/", headers_of(each), each.body)[0] for each in requests] == [204, 204]
     lines = output.getvalue().splitlines()
     assert len(lines) == 6
     assert lines[-1] == f"Duplicate: {ids_in(requests[1])[0]}"

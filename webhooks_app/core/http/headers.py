@@ -18,6 +18,9 @@ EVENT_TYPE: Final = "webhook-event-type"
 REPLAY_OF: Final = "webhook-replay-of"
 BACKFILL: Final = "webhook-backfill"
 TEST: Final = "webhook-test"
+# Standard Webhooks, "Webhook endpoint verification". The second is a response header.
+CHALLENGE: Final = "webhook-challenge"
+CHALLENGE_RESPONSE: Final = "webhook-challenge-response"
 # CloudEvents, "HTTP 1.1 Web Hooks for Event Delivery", section 4.1.2.
 ORIGIN: Final = "WebHook-Request-Origin"
 

@@ -1,13 +1,14 @@
-"""Check a `webhook-signature` header (Standard Webhooks 1.0.0, "Verifying signatures").
+"""Check a `webhook-signature` header (Standard Webhooks, "Verifying signatures").
 
 Callers parse the keys and validate the ID and the timestamp, because `verify()` and the inbound provider
 accept different formats for them.
 """
 
 import base64
-import hmac
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Final
+
+from .standard_keys import StandardKey
 
 # The maximum difference between the signed timestamp and the clock, as in the official libraries.
 TOLERANCE_SECONDS: Final = 300
@@ -15,29 +16,21 @@ TOLERANCE_SECONDS: Final = 300
 MAX_SIGNATURES: Final = 50
 
 
-def find_valid_scheme(
-    content: bytes,
-    header: str,
-    *,
-    hmac_signers: Sequence[Callable[[bytes], bytes]],
-    ed25519_verifiers: Sequence[Callable[[bytes, bytes], bool]] = (),
-    strict: bool = False,
-) -> str | None:
-    """Return the scheme of the first valid signature in `header`, or None.
+def find_signing_key[K: StandardKey](
+    content: bytes, header: str, keys: Iterable[K], *, strict: bool = False
+) -> K | None:
+    """Return the first key for which `header` has a valid signature, or None.
 
     Args:
         content: The signed bytes, `id.timestamp.body`.
-        hmac_signers: For each `v1` secret, a function that returns the HMAC of the content.
-        ed25519_verifiers: For each `v1a` public key, a function that takes a signature and the content.
         strict: Accept only canonical base64, and only whitespace between signatures. By default, a comma
             and a space are also accepted, because servers join repeated headers that way.
     """
-    expected = [sign(content) for sign in hmac_signers]
-    for scheme, signature in _parse_signatures(header, strict=strict):
-        if scheme == "v1" and any(hmac.compare_digest(digest, signature) for digest in expected):
-            return scheme
-        if scheme == "v1a" and any(verify(signature, content) for verify in ed25519_verifiers):
-            return scheme
+    parsed = list(_parse_signatures(header, strict=strict))
+    for key in keys:
+        signatures = [signature for scheme, signature in parsed if scheme == key.scheme]
+        if signatures and key.has_signed(content, signatures):
+            return key
     return None
 
 

@@ -95,6 +95,7 @@ class Handshake(NamedTuple):
 
     content: bytes
     content_type: str
+    headers: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,8 +125,10 @@ class Provider:
     # Returns whether a request only tests the connection. It gets an empty response without being verified.
     is_probe: Callable[[InboundRequest], bool] = lambda request: False
     # Given the secret that verified a request, returns the response if the request is a handshake, which is
-    # not stored. A provider that has this function also receives GET requests.
+    # not stored.
     handshake: Callable[[str, InboundRequest], Handshake | None] | None = None
+    # Whether a handshake can be a GET request.
+    accepts_get: bool = False
     # Returns the events of a verified request. If it raises, the whole request is stored as one event.
     events: Callable[[InboundRequest], list[ProviderEvent]]
     # Raises ValueError for a string that is not a valid secret. The default accepts every string.

@@ -68,10 +68,12 @@ def _build_provider(provider_class: type[InboundProvider]) -> Provider:
     if not isinstance(names, list | tuple) or not all(isinstance(name, str) for name in names):
         raise UnusableClass("needs a list of names in `stored_headers`")
     adapter = _Adapter(instance)
+    has_handshake = provider_class.handshake is not InboundProvider.handshake
     return Provider(
         verify=adapter.verify,
         events=adapter.list_events,
-        handshake=None if provider_class.handshake is InboundProvider.handshake else adapter.shake_hands,
+        handshake=adapter.shake_hands if has_handshake else None,
+        accepts_get=has_handshake,
         headers=tuple(name.lower() for name in names),
         signs_url=True,
     )

@@ -4,11 +4,12 @@ The older `svix-*` header names are also accepted.
 """
 
 import base64
-import hmac
-from functools import partial
 
-from ...core.proofs.standard_webhooks import find_valid_scheme
-from .base import InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
+from ...core.http.headers import CHALLENGE, CHALLENGE_RESPONSE
+from ...core.proofs.standard_keys import ChallengeKey, EndpointKey, SharedKey
+from ...core.proofs.standard_webhooks import find_signing_key
+from ...core.signing.keys import PUBLIC_PREFIX
+from .base import Handshake, InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
 
 
 def _get_header(request: InboundRequest, name: str) -> str:
@@ -16,24 +17,33 @@ def _get_header(request: InboundRequest, name: str) -> str:
     return request.headers[f"svix-{name}" if is_older else f"webhook-{name}"]
 
 
-def _decode_secret(secret: str) -> bytes:
-    """Decode a base64 secret whose `whsec_` prefix and padding are optional. Raises ValueError."""
+def _parse_key(secret: str) -> ChallengeKey:
+    """Parse a key for `v2a`, or a secret whose prefix and padding are optional. Raises ValueError."""
+    if secret.startswith(PUBLIC_PREFIX):
+        return EndpointKey.parse(secret)
     encoded = secret.removeprefix("whsec_").rstrip("=")
     key = base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
     if not key:
         raise ValueError("the secret is empty")
-    return key
+    return SharedKey(key)
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
     timestamp = _get_header(request, "timestamp")
     content = f"{_get_header(request, 'id')}.{timestamp}.".encode() + request.body
-    sign = partial(hmac.digest, _decode_secret(secret), digest="sha256")
-    scheme = find_valid_scheme(content, _get_header(request, "signature"), hmac_signers=[sign], strict=True)
-    if scheme is None:
+    if not find_signing_key(content, _get_header(request, "signature"), [_parse_key(secret)], strict=True):
         return False
-    request.check_age(timestamp)
+    # An old challenge gets a response too. It is never stored, so repeating it has no effect.
+    if CHALLENGE not in request.headers:
+        request.check_age(timestamp)
     return True
+
+
+def _respond_to_challenge(secret: str, request: InboundRequest) -> Handshake | None:
+    if CHALLENGE not in request.headers:
+        return None
+    value = _parse_key(secret).respond(request.headers[CHALLENGE])
+    return Handshake(b"", "text/plain", ((CHALLENGE_RESPONSE, value),))
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
@@ -48,7 +58,8 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
 STANDARD = Provider(
     verify=_verify_request,
     events=_parse_events,
-    check_secret=_decode_secret,
+    handshake=_respond_to_challenge,
+    check_secret=_parse_key,
     id_headers=("webhook-id", "svix-id"),
     headers=tuple(
         f"{prefix}-{name}" for prefix in ("webhook", "svix") for name in ("id", "timestamp", "signature")

@@ -13,7 +13,7 @@ from django.db import connections
 
 from ... import conf
 from ...core.batches import list_received_events
-from ...core.http.headers import ENDPOINT_ID
+from ...core.http.headers import CHALLENGE, CHALLENGE_RESPONSE, ENDPOINT_ID
 from ...core.ids import parse_id
 from ...core.proofs import verification
 from ...core.secrets.encryption import EncryptionError
@@ -27,8 +27,8 @@ from ..base import DatabaseCommand
 
 # Twice the largest value that the MAX_BODY_BYTES setting accepts.
 MAX_REQUEST_BYTES = 8_000_000
-# Takes a request's method, path, headers and body, and returns the response status.
-Receive = Callable[[str, str, Mapping[str, str], bytes], int]
+# Takes a request's method, path, headers and body, and returns the response's status and headers.
+Receive = Callable[[str, str, Mapping[str, str], bytes], tuple[int, dict[str, str]]]
 
 
 class Command(DatabaseCommand):
@@ -72,13 +72,20 @@ class Command(DatabaseCommand):
             except KeyboardInterrupt:
                 self._print("Stopped.")
 
-    def _receive(self, method: str, path: str, headers: Mapping[str, str], body: bytes) -> int:
-        """Verify and print a request, and return the response status."""
+    def _receive(
+        self, method: str, path: str, headers: Mapping[str, str], body: bytes
+    ) -> tuple[int, dict[str, str]]:
+        """Verify and print a request, and return the response's status and headers."""
         try:
+            keys = self.secret or _load_keys(headers.get(ENDPOINT_ID, ""))
+            if CHALLENGE in headers:
+                value = verification.respond_to_challenge(body, headers, keys, schemes=verification.SCHEMES)
+                self._print(f"{method} {path} 204 Responded to a challenge")
+                return HTTPStatus.NO_CONTENT, {CHALLENGE_RESPONSE: value}
             received = verification.verify(
                 body,
                 headers,
-                self.secret or _load_keys(headers.get(ENDPOINT_ID, "")),
+                keys,
                 now=time(),
                 schemes=verification.SCHEMES,
                 hash_header=conf.current().SHA256_HEADER,
@@ -87,11 +94,11 @@ class Command(DatabaseCommand):
             )
         except (verification.VerificationError, SecretError, EncryptionError) as error:
             self._print(f"{method} {path} 401 Rejected: {error}")
-            return HTTPStatus.UNAUTHORIZED
+            return HTTPStatus.UNAUTHORIZED, {}
         is_batch = parse_id("bat", received.id) is not None
         lines = self._describe_batch(body) if is_batch else [body.decode(errors="replace")]
         self._print(f"{method} {path} {self.status} Signature verified: {received.id}", *lines)
-        return self.status
+        return self.status, {}
 
     def _describe_batch(self, body: bytes) -> list[str]:
         """Return a line for each event. An event that has been accepted is printed only once."""
@@ -116,6 +123,7 @@ def _load_keys(endpoint_id: str) -> list[str]:
     rows = EndpointSecret.objects.filter(endpoint__public_id=escape_unprintable(endpoint_id))
     try:
         keys = [row.public_key or decrypt_secret(endpoint_id, row.version, row.sealed) for row in rows]
+        keys += [f"{row.public_key}.{endpoint_id}" for row in rows if "v2a" in row.scheme.split()]
     finally:
         connections.close_all()  # Each request has its own thread and therefore its own connection.
     if any(map(is_stored_reference, keys)):
@@ -140,7 +148,11 @@ class _Handler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
         else:
             headers = {name.lower(): value for name, value in self.headers.items()}
-            self.send_response(self.receive(self.command, self.path, headers, self.rfile.read(int(length))))
+            body = self.rfile.read(int(length))
+            status, response_headers = self.receive(self.command, self.path, headers, body)
+            self.send_response(status)
+            for name, value in response_headers.items():
+                self.send_header(name, value)
             self.end_headers()
 
     do_PUT = do_PATCH = do_POST

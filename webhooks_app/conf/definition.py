@@ -35,7 +35,7 @@ PORTAL_OPTIONS = (
     "filters",
 )
 URL_CHANGES = ("keep", "disable")
-URL_PROOFS = ("none", "challenge", "handshake")
+URL_PROOFS = ("none", "standard", "challenge", "handshake")
 # All endpoints of a tenant share this limit. A tenant therefore cannot send more requests to one server by
 # registering several host names for that server.
 TENANT_RATE_LIMIT = Rate(per_second=200, burst=1_000)
@@ -240,7 +240,7 @@ class Settings:
         default=None, metadata=_parsed_by(parse.optional(parse.names), 'Write ["envelope", "slack"].')
     )
     PORTAL_SCHEMES: tuple[str, ...] | None = field(
-        default=None, metadata=_parsed_by(parse.optional(parse.names), 'Write ["v1", "v1a"].')
+        default=None, metadata=_parsed_by(parse.optional(parse.names), 'Write ["v1", "v2a"].')
     )
     PORTAL_POLICIES: tuple[str, ...] | None = field(
         default=None, metadata=_parsed_by(parse.optional(parse.names), 'Write ["standard", "quick"].')

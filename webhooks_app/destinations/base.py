@@ -65,6 +65,7 @@ class Message:
         is_ordered: Whether the delivery belongs to an ordering group.
         is_array: The content is an array of events, and `event_id` is the ID of that batch.
         is_test: The event is a test or an example, which an HTTP request says in a header.
+        challenge: The value of the header `webhook-challenge`, if the request verifies an HTTP endpoint.
     """
 
     event_id: str
@@ -79,6 +80,7 @@ class Message:
     is_ordered: bool = False
     is_array: bool = False
     is_test: bool = False
+    challenge: str = ""
 
 
 @dataclass(slots=True)

@@ -190,7 +190,9 @@ OPERATIONAL_TYPES: Final = (
     PublishedType("webhook.test", description="A test event, sent on request.", example={"message": "hello"}),
     PublishedType(
         "webhook.verify",
-        description="Verifies that the URL accepts events. Respond with the `challenge` value as the body.",
+        description="Verifies that the URL accepts events. If the request has the header "
+        "`webhook-challenge`, respond as Standard Webhooks specifies. Otherwise, respond with the "
+        "`challenge` value as the body.",
         example={"challenge": "k2rB0vYw6w0l0vQ1"},
     ),
     PublishedType(

@@ -311,6 +311,7 @@ class RequestDisplay:
             timestamp=summary.timestamp,
             traceparent=summary.traceparent,
             is_test=summary.is_test,
+            challenge=MASK if summary.is_challenge else "",
         )
 
     def _list_custom_headers(self, header_names: Sequence[str], *, are_values_known: bool) -> list[Header]:

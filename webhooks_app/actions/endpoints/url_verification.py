@@ -1,21 +1,35 @@
 """Verify with a test request that a receiver wants events, before any real events are sent to it.
 
-The URL_PROOF setting selects the method. With `challenge`, the receiver must echo a random value. With
-`handshake`, the receiver must allow this installation's origin in its response to OPTIONS, as specified in
-section 4 of CloudEvents' "HTTP 1.1 Web Hooks for Event Delivery".
+The URL_PROOF setting selects the method. With `standard`, the receiver must sign a random value with the
+endpoint's key, as specified in Standard Webhooks' "Webhook endpoint verification". With `challenge`, it must
+echo a random value. With `handshake`, it must allow this installation's origin in its response to OPTIONS, as
+specified in section 4 of CloudEvents' "HTTP 1.1 Web Hooks for Event Delivery".
 """
 
 import os
-from base64 import urlsafe_b64encode
+from base64 import b64encode, urlsafe_b64encode
 from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import conf
+from ...core.http.headers import CHALLENGE_RESPONSE
+from ...core.proofs.standard_keys import (
+    SHARED_KEY_SCHEMES,
+    ChallengeKey,
+    EndpointKey,
+    SharedKey,
+    is_valid_response,
+)
 from ...core.retries.rate import MAX_PER_SECOND
+from ...core.signing.keys import Secret
 from ...core.states import AttemptResult
 from ...destinations import https
+from ...destinations.base import Message, SentRequest, run_steps
 from ...destinations.config import EndpointConfig
-from ...models import EndpointState
+from ...destinations.lookups import CredentialError
+from ...destinations.references import resolve_config
+from ...models import Endpoint, EndpointState
+from .keys import load_active_keys
 from .lifecycle import UNVERIFIED_REASONS
 
 EVENT_TYPE = "webhook.verify"
@@ -31,6 +45,45 @@ def needs_verification(state: EndpointState, method: str) -> bool:
 def is_unverified(state: EndpointState) -> bool:
     """Return whether the endpoint is disabled until a test succeeds."""
     return not state.enabled and state.disabled_reason in UNVERIFIED_REASONS
+
+
+def new_standard_challenge() -> str:
+    """Return a random value for the header `webhook-challenge`."""
+    return b64encode(os.urandom(32)).decode("ascii")
+
+
+def send_standard_challenge(endpoint: Endpoint, config: EndpointConfig, message: Message) -> SentRequest:
+    """Send a message that has a challenge. The result is a failure unless the receiver has an active key."""
+    if config.error_code:
+        return SentRequest(AttemptResult(error=config.error_code))
+    try:
+        config = run_steps(resolve_config(config, message.timestamp), https.transport().post)
+    except CredentialError as error:
+        return SentRequest(error.result)
+    keys = _list_challenge_keys(endpoint, config, message.timestamp)
+    if not keys:
+        return SentRequest(AttemptResult(error="secret_unavailable", detail="challenge_unsupported"))
+    sent = https.send(replace(config, method="POST"), message)
+    values = [value.strip(" \t") for name, value in sent.result.headers if name.lower() == CHALLENGE_RESPONSE]
+    if not sent.result.ok or is_valid_response(values, message.challenge, keys):
+        return sent
+    detail = "challenge_mismatch" if values else "challenge_ignored"
+    return replace(sent, result=replace(sent.result, error="invalid_response", detail=detail))
+
+
+def _list_challenge_keys(endpoint: Endpoint, config: EndpointConfig, now: float) -> list[ChallengeKey]:
+    shared_keys = [
+        SharedKey(signing_key.key.raw)
+        for signing_key in config.signing_keys(now)
+        if isinstance(signing_key.key, Secret) and SHARED_KEY_SCHEMES.intersection(signing_key.schemes)
+    ]
+    # The configuration lacks the public part of a key that is in a key service.
+    endpoint_keys = [
+        EndpointKey.parse(f"{row.public_key}.{endpoint.public_id}")
+        for row in load_active_keys(endpoint)
+        if EndpointKey.scheme in row.scheme.split()
+    ]
+    return [*shared_keys, *endpoint_keys]
 
 
 def new_challenge() -> str:

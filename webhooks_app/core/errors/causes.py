@@ -157,6 +157,29 @@ _CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
 }
 
 
+# The message and the fix for each attempt detail with which the challenge of Standard Webhooks fails.
+_CHALLENGE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
+    "challenge_ignored": (
+        translatable("{possessive} server did not respond to the challenge that verifies its URL."),
+        translatable(
+            "Respond to the header webhook-challenge with the header webhook-challenge-response, as "
+            "Standard Webhooks specifies. Then send another test."
+        ),
+    ),
+    "challenge_mismatch": (
+        translatable("{possessive} server returned a wrong response to the challenge that verifies its URL."),
+        translatable(
+            "Check that the server uses this endpoint's current signing secret, or its public key and ID, "
+            "and returns only one value. Then send another test."
+        ),
+    ),
+    "challenge_unsupported": (
+        translatable("The URL cannot be verified with this endpoint's signature scheme."),
+        translatable("Add the signature scheme v1 or v2a to the endpoint. Then send another test."),
+    ),
+}
+
+
 def get_explained_error(last_error: str, state: str) -> str:
     """Return the code that explains a delivery: its last error, or `expired` if it expired without one."""
     return last_error or (state if state == EXPIRED else "")
@@ -182,6 +205,9 @@ def explain_failure(
             translatable("The consumer pulled the event but did not acknowledge it in time."),
             translatable("Acknowledge each event after processing it, or pull fewer events at a time."),
         )
+    if result.detail in _CHALLENGE_MESSAGES:
+        message, fix = _CHALLENGE_MESSAGES[result.detail]
+        return Cause(result.detail, message.with_params(possessive=possessive), fix)
     if result.error == "unauthorized" and result.detail in OWNER_ERRORS:
         return Cause(result.detail, *OWNER_ERRORS[result.detail])
     if result.error == "secret_unavailable" and result.detail in SENDER_ERRORS:

@@ -2,13 +2,13 @@
 
 The summary `1766665406 PUT X-Team Authorization` holds the signed timestamp, the method and the names of two
 custom headers. A summary never contains the value of a custom header. If the request was marked as a test,
-the names include `webhook-test`, which no custom header can have.
+the names include `webhook-test`, which no custom header can have. The same applies to `webhook-challenge`.
 """
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from .headers import TEST
+from .headers import CHALLENGE, TEST
 
 # This character precedes the trace context. It is unambiguous because header names cannot contain it.
 _TRACE_PREFIX: Final = "="
@@ -22,6 +22,7 @@ class RequestSummary(NamedTuple):
     header_names: tuple[str, ...] = ()
     traceparent: str | None = None
     is_test: bool = False
+    is_challenge: bool = False
 
 
 def format_summary(timestamp: int, method: str, header_names: Iterable[str], traceparent: str | None) -> str:
@@ -35,7 +36,14 @@ def parse_summary(text: str | None) -> RequestSummary | None:
     fields, _, traceparent = (text or "").partition(_TRACE_PREFIX)
     try:
         timestamp, method, *header_names = fields.split()
-        custom_names = tuple(name for name in header_names if name != TEST)
-        return RequestSummary(int(timestamp), method, custom_names, traceparent or None, TEST in header_names)
+        custom_names = tuple(name for name in header_names if name not in (TEST, CHALLENGE))
+        return RequestSummary(
+            int(timestamp),
+            method,
+            custom_names,
+            traceparent or None,
+            TEST in header_names,
+            CHALLENGE in header_names,
+        )
     except ValueError:
         return None

@@ -13,6 +13,7 @@ from tests.conformance.driving import now
 from tests.support.actions.builders import OPERATOR, make_endpoint
 from tests.support.net.servers import reply
 from tests.support.pipeline.fixtures import Clock
+from webhooks_app import event_types
 from webhooks_app.actions.deliveries import attempt as attempt_module
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints import url_verification
@@ -107,6 +108,14 @@ def test_challenge_works_without_response_storage(
     consumer.answer(reply("200 OK", b"sesame"))
     attempt = send_test(OPERATOR, endpoint)
     assert (attempt.status, bytes(attempt.reply_body), reason()) == ("succeeded", b"", None)
+
+
+@pytest.mark.parametrize("method", ["challenge", "handshake", "standard"])
+def test_example_does_not_verify_the_url(product: Any, db: None, consumer: Consumer, method: str):
+    product(URL_PROOF=method, SITE_URL="https://www.example.com")
+    event_types.event_type("order.paid", example={"id": 1})
+    attempt = send_test(OPERATOR, make_endpoint(url=consumer.url), event_type="order.paid")
+    assert (attempt.status, reason()) == ("succeeded", "unverified")
 
 
 def test_changed_url_is_verified_again(product: Any, db: None, consumer: Consumer):

@@ -175,8 +175,7 @@ def send_test(
     successful test makes a new endpoint count as working, but not one whose real events have failed. If the
     endpoint was disabled with the reason `url_changed` or `unverified`, a successful test enables it. If the
     URL_PROOF setting selects a URL verification method, the test of such an endpoint succeeds only if the
-    receiver passes that verification. The receiver must either echo a random value (`challenge`) or allow the
-    requests in its response to OPTIONS (`handshake`).
+    receiver passes that verification, and an example does not enable it. See `url_verification`.
 
     An HTTP request has the header `webhook-test: true`.
 
@@ -221,7 +220,14 @@ def send_test(
     # Only ordinary HTTP receivers are asked for a challenge or handshake. A broker URL is verified when the
     # broker accepts the event with the owner's credentials. A chat service cannot respond to a challenge, so
     # a successful test is enough: only a user with access to the chat channel can know the channel's URL.
-    can_verify_url = is_default_test and config.is_http and not detect_chat_format(config.secret_url)
+    is_ordinary_http = config.is_http and not detect_chat_format(config.secret_url)
+    can_verify_url = is_default_test and is_ordinary_http
+    skips_verification = is_ordinary_http and not is_default_test and conf.current().URL_PROOF != "none"
+    standard_challenge = (
+        url_verification.new_standard_challenge()
+        if can_verify_url and url_verification.needs_verification(current.state, "standard")
+        else ""
+    )
     challenge = (
         url_verification.new_challenge()
         if can_verify_url and url_verification.needs_verification(current.state, "challenge")
@@ -234,8 +240,8 @@ def send_test(
         if registered_type is None
         else (registered_type.name, _get_example(registered_type))
     )
-    if challenge:
-        type_and_data = url_verification.EVENT_TYPE, {"challenge": challenge}
+    if challenge or standard_challenge:
+        type_and_data = url_verification.EVENT_TYPE, {"challenge": challenge or standard_challenge}
     config, message = _prepare_test(config, attempt, type_and_data)
     check_quota(actor)
     with limit_slow_operation(actor, RESERVED_SECONDS):
@@ -245,12 +251,16 @@ def send_test(
         needs_handshake = can_verify_url and url_verification.needs_verification(current.state, "handshake")
         handshake = url_verification.perform_handshake(config) if needs_handshake else None
         is_handshake_rejected = handshake is not None and not handshake.result.ok
-        # Send the test event unless the handshake failed. `batches.send()` sends a single message.
-        sent = (
-            SentRequest(handshake.result)
-            if handshake and is_handshake_rejected
-            else batches.send(config.with_invalid_keys() if forged else config, message)
-        )
+        if standard_challenge:
+            message = replace(message, challenge=standard_challenge)
+            sent = url_verification.send_standard_challenge(current, config, message)
+        else:
+            # Send the test event unless the handshake failed. `batches.send()` sends a single message.
+            sent = (
+                SentRequest(handshake.result)
+                if handshake and is_handshake_rejected
+                else batches.send(config.with_invalid_keys() if forged else config, message)
+            )
     if challenge:
         sent = replace(
             sent,
@@ -260,7 +270,7 @@ def send_test(
         )
     _populate_attempt(attempt, config, sent)
     _record_test(actor, attempt, config.url)
-    if not attempt.error and not forged:
+    if not attempt.error and not forged and not skips_verification:
         if handshake is not None and handshake.rate_limit and current.rate_limit is None:
             update_endpoint(actor, current, {"rate_limit": handshake.rate_limit})
         confirm_url(actor, current, config.url, attempt=attempt.public_id)

@@ -78,7 +78,7 @@ def test_code_is_folded_above_the_test_button(scene, browser, live_server):
 def test_choosing_an_endpoint(scene, inspector, live_server):
     scene.webhook("acme", "Warehouse")
     url = scene.receiver.url("acme")
-    endpoints.create(url, ["order.*"], tenant="acme", description="Order sync", signing=["v1a"])
+    endpoints.create(url, ["order.*"], tenant="acme", description="Order sync", signing=["v2a"])
     customer = Customer(inspector.page, live_server.url)
     page = customer.page
     page.goto("/portal/security/")
@@ -86,5 +86,5 @@ def test_choosing_an_endpoint(scene, inspector, live_server):
     page.get_by_label("Endpoint", exact=True).select_option(label="Order sync")
     customer.presses("Show the code")
     headings = page.locator("[data-stack]:visible h3")
-    expect(headings).to_have_text(["Standard Webhooks with a public key (v1a)", "Handler"])
+    expect(headings).to_have_text(["Standard Webhooks with a public key (v2a)", "Handler"])
     inspector.check("picker-endpoint")

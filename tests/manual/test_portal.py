@@ -66,7 +66,7 @@ def test_form_offers_only_the_chosen_options(run_example, logged_in):
     }
     assert offered == {
         "format": ["envelope", "cloudevents"],
-        "signing": ["v1", "v1a"],
+        "signing": ["v1", "v2a"],
         "policy": ["standard", "quick"],
     }
     assert "rate_limit" not in fields

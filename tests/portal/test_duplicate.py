@@ -66,7 +66,7 @@ def test_copy_has_the_options_but_no_secret(visitor):
     oauth = {"token_url": "https://login.hooks.test/hush", "client_id": "hush", "client_secret": "hush"}
     headers = [{"name": "X-Team", "value": "hush"}, {"name": "X-Api-Key", "value": "hush"}]
     original = create(
-        description="Orders", signing=["v1a"], headers=headers, authentication={"oauth": oauth}, **options
+        description="Orders", signing=["v2a"], headers=headers, authentication={"oauth": oauth}, **options
     )
     client = visitor("jo@acme")
     audit_count = AuditEntry.objects.count()
@@ -83,7 +83,7 @@ def test_copy_has_the_options_but_no_secret(visitor):
     }
     assert (copy.url, copy.description) == (OTHER_URL, "Copy of Orders")
     assert (copy.headers, copy.authentication) == ([], None)
-    assert list(get_current_schemes(load_active_keys(copy))) == ["v1a"]
+    assert list(get_current_schemes(load_active_keys(copy))) == ["v2a"]
 
 
 RESTRICTIONS = {

@@ -20,7 +20,7 @@ UNTRANSLATABLE = re.compile(
     r"|x\.hooks\.test|https?://[^\s\"<]*|order\.[\w*]+|invoice\.\*|evt_\w+|\bUTC\b|\bms\b|\bv1\b|\benvelope\b"
     r"|[45]\d\d [A-Z][a-z]+( [A-Z][a-z]+)*|Order paid|\bOrder\b|Python|JavaScript|Cloudflare|AWS WAF|Akamai"
     r"|Slack|Discord|Microsoft Teams|Svix|django-webhook|POST|PUT|PATCH|CSV|JSON Lines"
-    r"|Ruby|PHP|Java|TypeScript|\bstandard\b|\((v1a|sha256|rfc9421\S*)\)"
+    r"|Ruby|PHP|Java|TypeScript|\bstandard\b|\((v1a|v2a|sha256|rfc9421\S*)\)"
     r"|\$[a-z]+|\{&quot;[^\"]*\}|yours|\(…\w+\)"
     r"|Django|Flask|FastAPI|Express|Next\.js|Spring Boot|Rails|ASP\.NET Core|Shell"
     r"|<bdi>[\w/-]+\.(py|m?js|go|java|php|rb|cs)</bdi>"

@@ -36,6 +36,18 @@ def test_choices_for_agents_and_migrations_are_hidden_by_default(portal):
     assert ("svix" in schemes, "django-webhook" in schemes) == (True, False)
 
 
+def test_older_public_key_scheme_is_offered_only_where_it_is_used(portal):
+    schemes = read_choices(portal, "/portal/add/", "signing")
+    assert (schemes["v2a"], "v1a" in schemes) == ("Standard Webhooks with a public key (v2a)", False)
+    endpoint = create(policy="strict")
+    path = f"/portal/{endpoint.public_id}/secret/"
+    assert read_choices(portal, path, "signing")["v1a"].startswith("Older version")
+    (key,) = endpoints.public_keys(endpoint)
+    page = portal.client.post(path, {"overlap": "0", "signing": ["v1a", "v2a"], "keep_secret": "on"}).text
+    assert re.findall(r">(wh\w+_\S+)</pre>", page) == [key, endpoint.public_id]
+    assert "also set WEBHOOK_ENDPOINT_ID" in page
+
+
 def test_project_lists_the_choices(portal, admin_client, configure):
     configure(PORTAL_FORMATS=["mcp"], PORTAL_SCHEMES=["svix"], PORTAL_POLICIES=["quick"])
     offered = [[*read_choices(portal, "/portal/add/", name)] for name in ("format", "signing", "policy")]

@@ -57,6 +57,14 @@ def test_endpoint_selects_its_scheme_key_and_batches(portal):
         )
 
 
+def test_endpoint_id_follows_the_key_that_needs_it(portal):
+    older = create(signing=["v1a"])
+    newer = create(signing=["v1", "v2a"])
+    newer_key, older_key = (each.secrets.get(public_key__isnull=False).public_key for each in (newer, older))
+    shown = re.findall(r">(wh\w+_\S+)</pre>", portal.client.get(PAGE).text)
+    assert shown == [newer_key, newer.public_id, older_key]
+
+
 def test_selected_endpoint_is_listed_even_if_it_is_old(portal, monkeypatch):
     monkeypatch.setattr(guide, "MAX_ENDPOINTS_LISTED", 1)
     old = create()

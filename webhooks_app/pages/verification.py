@@ -10,6 +10,7 @@ from django.template.loader import render_to_string, select_template
 from django.utils.translation import gettext
 
 from .. import conf
+from ..core.proofs.standard_keys import CHALLENGE_SCHEMES
 from .endpoint_form.delivery import get_scheme_label
 
 _EXTENSIONS_BY_LANGUAGE: Final = {
@@ -76,12 +77,14 @@ class Stack(NamedTuple):
     Attributes:
         functions: The sample for each scheme's label, or None if the language has none.
         handler: Empty if no sample has the function that the handler calls.
+        challenge: The function that responds to the challenge of Standard Webhooks, if URLs must pass that.
     """
 
     framework: Framework
     functions: dict[str, Sample | None]
     handler: list[Block]
     batch: Sample | None
+    challenge: Sample | None
 
 
 class Samples(dict[str, dict[str, Sample]]):
@@ -90,10 +93,12 @@ class Samples(dict[str, dict[str, Sample]]):
     Attributes:
         stacks: The same samples by framework, with the handlers.
         standard_label: The label of the scheme `v1` if it is among them. Any language can verify it.
+        needs_endpoint_id: Whether the scheme `v2a` is among them.
     """
 
     stacks: list[Stack]
     standard_label: str
+    needs_endpoint_id: bool
 
 
 def build_samples(schemes: Collection[str], *, has_batches: bool = False) -> Samples:
@@ -103,10 +108,13 @@ def build_samples(schemes: Collection[str], *, has_batches: bool = False) -> Sam
     """
     by_scheme = {get_scheme_label(scheme): _render_snippets(scheme) for scheme in schemes}
     batches = _render_snippets("batch") if has_batches else {}
+    has_challenge = conf.current().URL_PROOF == "standard" and not CHALLENGE_SCHEMES.isdisjoint(schemes)
+    challenges = _render_snippets("challenge") if has_challenge else {}
     samples = Samples(by_scheme)
     if has_batches:
         samples[gettext("Batches")] = batches
     samples.standard_label = get_scheme_label("v1") if "v1" in schemes else ""
+    samples.needs_endpoint_id = "v2a" in schemes
     samples.stacks = []
     for framework in FRAMEWORKS:
         functions = {label: snippets.get(framework.language) for label, snippets in by_scheme.items()}
@@ -114,7 +122,8 @@ def build_samples(schemes: Collection[str], *, has_batches: bool = False) -> Sam
         if batch or any(functions.values()):
             has_handler = any(sample and sample.file for sample in functions.values())
             handler = _render_handler(framework) if has_handler else []
-            samples.stacks.append(Stack(framework, functions, handler, batch))
+            challenge = challenges.get(framework.language)
+            samples.stacks.append(Stack(framework, functions, handler, batch, challenge))
     return samples
 
 

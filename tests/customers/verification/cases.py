@@ -5,8 +5,8 @@ from html import unescape
 
 _HMAC = ("v1", "svix", "sha256", "django-webhook")
 OFFERED_SCHEMES = {
-    **dict.fromkeys(("Django", "Flask", "FastAPI"), (*_HMAC, "v1a", "rfc9421", "rfc9421-es256")),
-    **dict.fromkeys(("Express", "Next.js", "Go", "Spring Boot", "PHP", "Rails"), (*_HMAC, "v1a")),
+    **dict.fromkeys(("Django", "Flask", "FastAPI"), (*_HMAC, "v1a", "v2a", "rfc9421", "rfc9421-es256")),
+    **dict.fromkeys(("Express", "Next.js", "Go", "Spring Boot", "PHP", "Rails"), (*_HMAC, "v1a", "v2a")),
     # .NET has no Ed25519.
     "ASP.NET Core": (*_HMAC, "rfc9421-es256"),
 }

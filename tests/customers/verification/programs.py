@@ -120,6 +120,79 @@ foreach (var line in File.ReadLines("input"))
 }""",
     ),
 }
+# Each line of the input is a secret or a public key. The programs print its response to `CHALLENGE`.
+CHALLENGE_PROGRAMS = {
+    "Django": (
+        "main.py",
+        """
+import os
+from webhook_challenge import respond_to_challenge
+
+for secret in open("input").read().splitlines():
+    print(respond_to_challenge(os.environ["CHALLENGE"], secret))""",
+    ),
+    "Express": (
+        "main.mjs",
+        """
+import fs from "node:fs";
+import { respondToChallenge } from "./webhook-challenge.mjs";
+
+for (const secret of fs.readFileSync("input", "utf8").split("\\n")) {
+  console.log(respondToChallenge(process.env.CHALLENGE, secret));
+}""",
+    ),
+    "Rails": (
+        "main.rb",
+        """
+require "./config/initializers/webhook_challenge"
+
+File.readlines("input", chomp: true).each { |secret| puts respond_to_challenge(ENV["CHALLENGE"], secret) }""",
+    ),
+    "PHP": (
+        "main.php",
+        """<?php
+require 'webhook_challenge.php';
+
+foreach (file('input', FILE_IGNORE_NEW_LINES) as $secret) {
+    echo respondToChallenge(getenv('CHALLENGE'), $secret), ' ';
+}""",
+    ),
+    "Go": (
+        "main.go",
+        """
+package main
+
+import ("os"; "strings")
+
+func main() {
+    input, _ := os.ReadFile("input")
+    for _, secret := range strings.Split(string(input), "\\n") {
+        response, _ := RespondToChallenge(os.Getenv("CHALLENGE"), secret)
+        println(response)
+    }
+}""",
+    ),
+    "Spring Boot": (
+        "Main.java",
+        """
+package com.example.demo;
+
+import java.nio.file.*;
+
+class Main {
+    public static void main(String[] args) throws Exception {
+        for (String secret : Files.readAllLines(Path.of("input")))
+            System.out.println(WebhookChallenge.respond(System.getenv("CHALLENGE"), secret));
+    }
+}""",
+    ),
+    "ASP.NET Core": (
+        "Program.cs",
+        """
+foreach (var secret in File.ReadLines("input"))
+    Console.WriteLine(WebhookChallenge.Respond(Environment.GetEnvironmentVariable("CHALLENGE")!, secret));""",
+    ),
+}
 # The input is the body of a batch. The programs print the ID of each event that the sample handles.
 BATCH_PROGRAMS = {
     "Django": (
@@ -198,6 +271,8 @@ def _build(folder, name):
             return ["php", name]
         case ".go":
             require("go")
+            run(folder, "go", "mod", "init", "example.com/shop")
+            run(folder, "go", "mod", "tidy")
             return ["go", "run", *folder.glob("*.go")]
         case ".java":
             require("javac")

@@ -74,8 +74,11 @@ class Project(Server):
 
 
 class PythonProject(Project):
-    installs = tuple(
-        f"pip install {name}" for name in ("standardwebhooks", "cryptography", "http-message-signatures")
+    installs = (
+        "pip install standardwebhooks",
+        'pip install "standardwebhooks[asymmetric]>=1.4.2"',
+        "pip install cryptography",
+        "pip install http-message-signatures",
     )
 
 
@@ -133,7 +136,7 @@ ADDITION"""
 
 
 class Express(Project):
-    installs = ("npm install standardwebhooks",)
+    installs = ("npm install standardwebhooks", "npm install standardwebhooks@^1.4.2")
     files = {
         "package.json": '{"type": "module"}',
         "app.js": """
@@ -154,7 +157,7 @@ app.listen(process.env.PORT, "127.0.0.1");""",
 
 
 class Next(Project):
-    installs = ("npm install standardwebhooks",)
+    installs = Express.installs
     files = {
         "app/form/route.js": "export const POST = async (request) => Response.json(await request.json());"
     }
@@ -172,6 +175,7 @@ class Next(Project):
 
 
 class Go(Project):
+    installs = ("go get github.com/standard-webhooks/standard-webhooks/libraries/go",)
     files = {
         "main.go": """
 package main
@@ -193,6 +197,9 @@ func main() {
         run(self.folder, "go", "mod", "init", "example.com/shop")
 
     def build(self):
+        for title, code in self.blocks:
+            if title == "Install":
+                run(self.folder, *code.split())
         run(self.folder, "go", "build")
 
     def command(self):

@@ -13,13 +13,14 @@ from tests.portal.editing import Editor, create, portal, receiver, sent_headers
 from tests.support.net.receiver import Receiver
 from tests.support.pages.stacks import read_stacks
 from webhooks_app import emit, endpoints
+from webhooks_app.core.proofs.standard_keys import EndpointKey, SharedKey
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.models import Endpoint
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.worker import inline
 
 from .cases import OFFERED_SCHEMES, read_key
-from .programs import BATCH_PROGRAMS, VERIFYING_PROGRAMS, run_program
+from .programs import BATCH_PROGRAMS, CHALLENGE_PROGRAMS, VERIFYING_PROGRAMS, run_program
 
 __all__ = ["portal", "receiver"]
 
@@ -33,12 +34,12 @@ CELLS = [
     if scheme != "svix" or framework == "Django"
 ]
 SIGNATURE_HEADERS = {
-    **dict.fromkeys(("v1", "v1a", "svix"), ("webhook-signature", "webhook-timestamp")),
+    **dict.fromkeys(("v1", "v1a", "v2a", "svix"), ("webhook-signature", "webhook-timestamp")),
     **dict.fromkeys(("rfc9421", "rfc9421-es256"), ("signature", "signature-input")),
     "sha256": ("x-shop-signature",),
     "django-webhook": ("django-webhook-signature-v1", "django-webhook-request-timestamp"),
 }
-PUBLIC_KEY_SCHEMES = ("v1a", "rfc9421", "rfc9421-es256")
+PUBLIC_KEY_SCHEMES = ("v1a", "v2a", "rfc9421", "rfc9421-es256")
 # The second is also valid base64.
 PLAIN_TEXTS = ("a plain secret, ü $1 #{x}", "abcdEFGH" * 4)
 # Two envelopes, and CloudEvents that differ in only their source or their ID.
@@ -80,7 +81,19 @@ def damage(valid, scheme):
         value = valid.headers[name]
         yield f"no {name}", valid._replace(headers={k: v for k, v in valid.headers.items() if k != name})
         shortened = (value[:-5], value[:-8], value[:8] + "!" + value[8:20], value[:4], value[:3], value[:2])
-        for text in (*shortened, "", " ", ",", "v1,ü", "v1a,ü", "v1,a,b", "nan", "9" * 400, str(-(2**63))):
+        for text in (
+            *shortened,
+            "",
+            " ",
+            ",",
+            "v1,ü",
+            "v1a,ü",
+            "v2a,ü",
+            "v1,a,b",
+            "nan",
+            "9" * 400,
+            str(-(2**63)),
+        ):
             yield f"{name}: {text[:60]}", valid._replace(headers={**valid.headers, name: text})
 
 
@@ -144,8 +157,29 @@ def test_function(portal, receiver, configure, tmp_path, framework, scheme):
     cases = accepted | rejected
     files = {file: code, "input": "\n".join(case.encode() for case in cases.values())}
     program = VERIFYING_PROGRAMS[framework]
-    verdicts = run_program(tmp_path, program, files, WEBHOOK_URL=receiver.url("acme"))
+    variables = {"WEBHOOK_URL": receiver.url("acme"), "WEBHOOK_ENDPOINT_ID": endpoint.public_id}
+    verdicts = run_program(tmp_path, program, files, **variables)
     assert dict(zip(cases, verdicts, strict=True)) == {name: str(name in accepted).lower() for name in cases}
+
+
+@pytest.mark.parametrize("framework", CHALLENGE_PROGRAMS)
+def test_challenge_function(portal, configure, tmp_path, framework):
+    """`tests/conformance/test_standard_challenge.py` shows that the sender accepts these responses."""
+    create()
+    assert "hallenge" not in portal.client.get("/portal/security/").text
+    configure(URL_PROOF="standard")
+    file, code = read_stacks(portal.client.get("/portal/security/").text)[framework][-1]
+    raw = bytes(range(200, 232))
+    encoded = base64.b64encode(raw).decode()
+    keys = {
+        f"whsec_{encoded}": SharedKey(raw),
+        f"whpk_{encoded}": EndpointKey(raw, "ep_1"),
+        **{text: SharedKey(text.encode()) for text in PLAIN_TEXTS},
+    }
+    files = {file: code, "input": "\n".join(keys)}
+    variables = {"CHALLENGE": encoded, "WEBHOOK_ENDPOINT_ID": "ep_1"}
+    responses = run_program(tmp_path, CHALLENGE_PROGRAMS[framework], files, **variables)
+    assert responses == [key.respond(encoded) for key in keys.values()]
 
 
 @pytest.mark.parametrize("framework", BATCH_PROGRAMS)

@@ -96,7 +96,7 @@ def test_handler(portal, configure, framework, scheme):
     blocks = read_stacks(page)[framework]
     assert blocks == read_stacks(portal.client.get("/portal/security/").text)[framework]
     path = re.search(rf'(?s){re.escape(framework)}</bdi>.*?<code dir="ltr">(.+?)</code>', page)[1]
-    variables = {"WEBHOOK_SECRET": read_key(page)}
+    variables = {"WEBHOOK_SECRET": read_key(page), "WEBHOOK_ENDPOINT_ID": endpoint.public_id}
 
     with Receiver() as proxy, closing(PROJECTS[framework](blocks, variables)) as project:
         configure(EXTRA_PORTS=[project.port, proxy.port], STATIC_HOSTS={HOST: ["127.0.0.1"]})

@@ -24,7 +24,7 @@ DEBIAN_PACKAGES = {
     "php": "php-cli",
     "ruby": "ruby",
 }
-NEXT_PACKAGES = ("next@16", "react@19", "react-dom@19", "standardwebhooks@1")
+NEXT_PACKAGES = ("next@16", "react@19", "react-dom@19", "standardwebhooks@^1.4.2")
 # No tool reports its use, looks for updates or leaves a server running.
 VARIABLES = {
     "DOTNET_CLI_HOME": str(TOOLS / "dotnet-home"),

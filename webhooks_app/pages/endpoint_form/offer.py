@@ -9,9 +9,10 @@ from ...core.formats.chat import CHAT_FORMATS
 from ...destinations.broker import Broker
 from ...destinations.extensions import get_formats, get_schemes
 
-# These serve agents and receivers that were written for another sender, so the portal hides them by default.
+# These serve agents, and receivers that were written for another sender or for an older specification. The
+# portal hides them by default.
 _SPECIAL_FORMATS: Final = frozenset({"a2a", "mcp", "django-webhook", "django-webhook2"})
-_SPECIAL_SCHEMES: Final = frozenset({"svix", "django-webhook"})
+_SPECIAL_SCHEMES: Final = frozenset({"v1a", "svix", "django-webhook"})
 # These need an HTTP request.
 _HTTP_FORMATS: Final = frozenset({"a2a", "mcp", *CHAT_FORMATS})
 _HTTP_SCHEMES: Final = frozenset({"rfc9421", "rfc9421-es256"})

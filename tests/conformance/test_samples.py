@@ -33,11 +33,20 @@ def test_first_samples_are_those_of_the_portal():
 def test_public_key_samples_are_those_of_the_portal():
     """`tests/customers/verification/test_functions.py` runs these templates."""
     section = (HOWTO / "receive.md").read_text("utf-8").partition("## With a public key")[2]
-    assert re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0] == (TEMPLATES / "v1a.py.txt").read_text(
+    assert re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0] == (TEMPLATES / "v2a.py.txt").read_text(
         "utf-8"
     )
     linked = {(HOWTO / path).resolve() for path in re.findall(r"^\[\w+\]: (.+)", section, re.MULTILINE)}
-    assert linked == set(TEMPLATES.glob("v1a.*")) - {TEMPLATES / "v1a.py.txt"}
+    assert linked == set(TEMPLATES.glob("v2a.*")) - {TEMPLATES / "v2a.py.txt"}
+
+
+def test_challenge_samples_are_those_of_the_portal():
+    """`tests/customers/verification/test_functions.py` runs these templates."""
+    page = (HOWTO / "verify-urls.md").read_text("utf-8")
+    shown = TEMPLATES / "challenge.py.txt"
+    assert re.findall(r"(?s)```python\n(.*?)```", page)[0] == shown.read_text("utf-8")
+    linked = {(HOWTO / path).resolve() for path in re.findall(r"^\[\w+\]: (.+)", page, re.MULTILINE)}
+    assert linked == set(TEMPLATES.glob("challenge.*")) - {shown}
 
 
 def test_message_signature_sample_accepts_both_keys(db: None, consumer: Consumer, emit: Callable[..., str]):

@@ -3,6 +3,7 @@
 import base64
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from http.server import ThreadingHTTPServer
 from io import StringIO
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 from django.core.checks import run_checks
 from django.core.management import call_command
+from django.db import connection
 from django.http import HttpResponse
 from django.test import RequestFactory
 from standardwebhooks import Webhook, WebhookAsymmetric
@@ -228,9 +230,13 @@ def test_development_receiver_passes(transactional_db, product, monkeypatch, sch
         servers.append(ThreadingHTTPServer(*arguments))
         return servers[0]
 
+    def run_command():
+        with closing(connection):
+            call_command("webhooks_receiver", port=0, stdout=StringIO())
+
     monkeypatch.setattr(webhooks_receiver, "ThreadingHTTPServer", serve)
     with ThreadPoolExecutor() as pool:
-        command = pool.submit(call_command, "webhooks_receiver", port=0, stdout=StringIO())
+        command = pool.submit(run_command)
         wait_for(lambda: servers or command.done())
         (server,) = servers
         try:

@@ -16,6 +16,7 @@ from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import reply
 from tests.support.sources import ROOT
 from webhooks_app import create_endpoint, endpoints
+from webhooks_app.core.proofs.standard_keys import SharedKey, is_valid_response
 from webhooks_app.models import AuditEntry
 from webhooks_app.notifications.incidents import send_owner_emails
 
@@ -175,3 +176,9 @@ def test_contact_chooses_the_language_and_link(run_example, failed_endpoint):
     assert message.to == ["it@example.com"]
     assert "Endpunkt" in message.subject
     assert f"https://app.example.com/webhooks?endpoint={failed_endpoint.public_id}" in message.body
+
+
+def test_function_responds_to_the_standard_challenge(run_example):
+    secret = "whsec_" + "QUJD" * 8
+    example = run_example("howto/verify-urls.md", "def respond_to_challenge")
+    assert is_valid_response([example.respond_to_challenge("abcd", secret)], "abcd", [SharedKey(b"ABC" * 8)])

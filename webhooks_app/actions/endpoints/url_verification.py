@@ -81,7 +81,7 @@ def _list_challenge_keys(endpoint: Endpoint, config: EndpointConfig, now: float)
     endpoint_keys = [
         EndpointKey.parse(f"{row.public_key}.{endpoint.public_id}")
         for row in load_active_keys(endpoint)
-        if EndpointKey.scheme in row.scheme.split()
+        if row.public_key and EndpointKey.scheme in row.scheme.split()
     ]
     return [*shared_keys, *endpoint_keys]
 

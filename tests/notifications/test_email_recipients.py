@@ -119,6 +119,18 @@ def test_malformed_addresses_are_skipped(smtp, start, caplog):
     assert ".doe" not in caplog.text
 
 
+def test_unusual_character_in_a_name_does_not_stop_the_email(smtp, start):
+    characters = "\x00\x0b\x0c\x1c\x1d\x1e\x7f\x85\u2028\u2029\ud800\udc80"
+    names = [
+        *(f"Jane{character}Doe" for character in characters),
+        *(f'"Jane{character}Doe"' for character in characters),
+        *(f"=?utf-8?q?Jane{encoded}Doe?=" for encoded in ("=0A", "=0D", "=E2=80=A8", "=C2=85", "=FF")),
+        "J. =?utf-8?q?=E2=80=A8Doe?=",
+    ]
+    start("owners", [*(f"{name} <{OTHER}>" for name in names), GOOD])
+    assert GOOD in recipients(smtp)
+
+
 @pytest.mark.slow
 @audiences
 @pytest.mark.parametrize("others", [[], [GOOD]])

@@ -22,7 +22,7 @@ _TEMPORARY_5XX_CODES: Final = frozenset({530, 552})
 
 def is_valid_recipient(value: object) -> bool:
     """Return whether `value` is one address, with an optional name, that Django can send to."""
-    if not isinstance(value, str) or "\r" in value or "\n" in value:
+    if not isinstance(value, str) or _has_line_break(value):
         return False
     if value.strip().startswith(",") or value.strip().endswith((",", ";")):  # A list or a group of one.
         return False
@@ -34,7 +34,14 @@ def is_valid_recipient(value: object) -> bool:
         return False
     # An unquoted period in a name is obsolete but common.
     has_defects = any(not isinstance(defect, ObsoleteHeaderDefect) for defect in header.defects)
-    return not has_defects and address.username.isascii() and _DOMAIN.fullmatch(domain) is not None
+    if has_defects or _has_line_break(str(header)):  # Decoding `=?…?=` in a name can produce one.
+        return False
+    return address.username.isascii() and _DOMAIN.fullmatch(domain) is not None
+
+
+def _has_line_break(text: str) -> bool:
+    """Python's email package rejects every character at which `splitlines()` splits, such as U+2028."""
+    return "".join(text.splitlines()) != text
 
 
 def normalize_recipient(value: str) -> str:

@@ -32,7 +32,7 @@ from .actions.endpoints.secrets import expire_old_secrets as expire_replaced_key
 from .actions.endpoints.secrets import rotate_secret
 from .actions.endpoints.trimming import trim_value
 from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
-from .actions.endpoints.update import update_endpoint
+from .actions.endpoints.update import UpdateResult, update_endpoint
 from .actions.endpoints.update_or_create import update_or_create_endpoint
 from .actions.jobs import recover as recovery
 from .actions.jobs.backfill import count_backfill as count_existing_rows
@@ -387,7 +387,7 @@ def update(
     with use_argument_names():
         updated = update_endpoint(actor, get(endpoint, actor=actor), _build_action_fields(actor, changes))
     _log_warnings(updated.endpoint, updated.warnings)
-    return get(updated.endpoint, actor=actor)
+    return _get_updated(updated, actor)
 
 
 @sensitive_variables()
@@ -421,7 +421,7 @@ def update_or_create(
     _log_warnings(saved.endpoint, saved.warnings)
     if isinstance(saved, RegistrationResult):
         return SavedEndpoint(saved.endpoint, created=True, secret=saved.secret)
-    return SavedEndpoint(get(saved.endpoint, actor=actor), created=False, secret="")
+    return SavedEndpoint(_get_updated(saved, actor), created=False, secret="")
 
 
 def pin(
@@ -644,6 +644,13 @@ def _build_action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, 
     if values.get("dead_letter_to") is not None:
         values["dead_letter_to"] = get(values["dead_letter_to"], actor=actor).public_id
     return values
+
+
+def _get_updated(result: UpdateResult, actor: Actor) -> Endpoint:
+    endpoint = get(result.endpoint, actor=actor)
+    endpoint.cancelled_deliveries = result.cancellation.cancelled_deliveries
+    endpoint.cancellation_job_id = result.cancellation.cancellation_job_id
+    return endpoint
 
 
 def _log_warnings(endpoint: Endpoint, warnings: Sequence[str]) -> None:

@@ -42,7 +42,8 @@ FAILED_STATES: list[str] = sorted(state.value for state in UNDELIVERED_STATES - 
 SUPERSEDED = "superseded"
 EVENT_CANCELLED = "event_cancelled"
 EVENT_ERASED = "event_erased"
-WITHDRAWAL_REASONS = (EVENT_CANCELLED, EVENT_ERASED, SUPERSEDED)
+UNSUBSCRIBED = "unsubscribed"
+WITHDRAWAL_REASONS = (EVENT_CANCELLED, EVENT_ERASED, SUPERSEDED, UNSUBSCRIBED)
 
 ERRORS: frozenset[str] = frozenset(
     {

@@ -182,7 +182,7 @@ class Delivery(models.Model):
 
     @property
     def is_withdrawn(self) -> bool:
-        """Whether the delivery was superseded, or its event was canceled or erased."""
+        """Whether the delivery was superseded or unsubscribed from, or its event was canceled or erased."""
         return self.state == State.CANCELLED and self.last_error in WITHDRAWAL_REASONS
 
 

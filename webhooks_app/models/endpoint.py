@@ -44,6 +44,9 @@ class Endpoint(TolerantJsonModel):
     owner_name = ""
     # Whether another endpoint in the same list would have the same name, set by `mark_namesakes`.
     has_namesake = False
+    # What narrowing the subscription has canceled, set by `endpoints.update()` and `update_or_create()`.
+    cancelled_deliveries = 0
+    cancellation_job_id: str | None = None
 
     class Environment(models.TextChoices):
         LIVE = "live"
@@ -335,6 +338,8 @@ class EndpointState(models.Model):
     dismissed_at = models.DateTimeField(
         null=True, help_text="Events that were missed before this time are no longer counted."
     )
+    # When the subscription was last narrowed. See `pipeline.deliveries.unsubscribed`.
+    narrowed_at = models.DateTimeField(null=True)
     progress_at = models.DateTimeField(
         null=True, help_text="When a request was last made, or a pause or suspension last held deliveries."
     )

@@ -6,7 +6,7 @@ from .endpoint import Endpoint
 
 
 class Incident(models.Model):
-    """An ongoing failure of an endpoint. The row is deleted when the owner is notified of the recovery."""
+    """An ongoing failure of an endpoint. After the recovery, the row stays a while for its `emailed_at`."""
 
     # The database has no constraint for this key, so only Django's deletion removes an endpoint's row.
     endpoint = models.OneToOneField(
@@ -14,11 +14,13 @@ class Incident(models.Model):
     )
     started_at = models.DateTimeField()
     failure = models.JSONField(null=True, help_text="The failed attempt that the latest email described.")
-    # The `core.monitoring.incidents.Stage` that the latest email reported. It is empty if no email has been
-    # sent.
+    # The `core.monitoring.incidents.Stage` that was last reported. It is empty if there is none, or if the
+    # incident has ended.
     notified_stage = models.CharField(max_length=16, default="")
     # This is also null if the endpoint has since been idle after a passing test, so the stages start again.
     notified_at = models.DateTimeField(null=True)
+    # When the latest email was sent, which counted the events that were missed until then.
+    emailed_at = models.DateTimeField(null=True)
     # The stage whose email could not be sent, and the time of the first failure to send it.
     unsent_stage = models.CharField(max_length=16, null=True)
     unsent_since = models.DateTimeField(null=True)

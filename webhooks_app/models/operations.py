@@ -23,6 +23,7 @@ class Job(TolerantJsonModel):
         WITHDRAW = "withdraw"
         RECOVER_ALL = "recover_all"
         BACKFILL = "backfill"
+        UNSUBSCRIBE = "unsubscribe"
 
     class State(models.TextChoices):
         QUEUED = "queued"

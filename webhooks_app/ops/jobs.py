@@ -50,7 +50,8 @@ def find_wait_reason(job: Job, now: datetime) -> str | None:
             return INTERRUPTED
         if _awaits_requests(job):
             return IN_FLIGHT
-    if job.endpoint is None or job.endpoint.deleted_at or not job.done:
+    has_queued = job.done and job.kind != Job.Kind.UNSUBSCRIBE
+    if job.endpoint is None or job.endpoint.deleted_at or not has_queued:
         return None
     holds = find_holds(job.endpoint, now)
     if holds and (job.state in ACTIVE_STATES or _has_pending_deliveries(job)):

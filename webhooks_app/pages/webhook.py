@@ -11,7 +11,7 @@ from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.timesince import timesince
 from django.utils.timezone import localtime
-from django.utils.translation import gettext
+from django.utils.translation import gettext, ngettext
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.endpoints.keys import get_current_schemes
@@ -368,3 +368,20 @@ def build_endpoint_rows(
         )
         for each in summaries
     ]
+
+
+def describe_cancellation(count: int, *, has_job: bool) -> str:
+    """Say how many deliveries a narrower subscription has canceled. Return "" if there are none."""
+    sentences = []
+    if count:
+        text = ngettext(
+            "{count} pending delivery was canceled, because it no longer matches.",
+            "{count} pending deliveries were canceled, because they no longer match.",
+            count,
+        )
+        sentences.append(text.format(count=count))
+    if has_job:
+        sentences.append(
+            gettext("The remaining deliveries that no longer match are being canceled in the background.")
+        )
+    return " ".join(sentences)

@@ -10,6 +10,7 @@ from ... import conf
 from ...core.addresses.ssrf import Target
 from ...core.events.envelope import format_timestamp
 from ...core.filters.conditions import format_filter
+from ...core.matching.narrowing import admits_more, is_narrowing
 from ...core.matching.subscriptions import find_uncovered_patterns
 from ...db import transactions
 from ...destinations.kinds import get_destination_type
@@ -23,6 +24,7 @@ from ..access.quotas import limit_query_time, validate_url
 from ..access.visible import find_forbidden_pending_types, require_event_access
 from ..deliveries.cancel import select_pending
 from ..jobs.retry_now import make_retries_due
+from ..jobs.unsubscribe import Cancellation, apply_narrowing
 from . import advice, authentication, chat
 from .batches import check_batch
 from .change import (
@@ -153,6 +155,7 @@ class UpdateResult(NamedTuple):
 
     endpoint: Endpoint
     warnings: Sequence[str]
+    cancellation: Cancellation
 
 
 def update_endpoint(
@@ -166,6 +169,8 @@ def update_endpoint(
     `disable`, a new URL disables the endpoint until a test succeeds.
 
     A value that has not changed stays valid, even if its host no longer resolves or its time has passed.
+
+    Narrowing the subscription cancels the pending deliveries that no longer match it.
 
     A new `ordering` applies to events that are fanned out from now on. A policy change closes the circuit
     breaker.
@@ -224,6 +229,8 @@ def update_endpoint(
             actor, current, state, columns, url_change=url_change, retarget_pending=retarget_pending
         )
         _stop_awaiting_receipts(current, columns)
+        is_narrower = is_narrowing(vars(previous), columns)
+        cancellation = apply_narrowing(actor, current, state) if is_narrower else Cancellation()
         # Changing `expires_at` enables an expired endpoint, unless the request also sets `enabled` to false.
         is_renewed = "expires_at" in columns and state.disabled_reason == EXPIRED
         if "enabled" in changes or is_renewed:
@@ -235,7 +242,7 @@ def update_endpoint(
             make_retries_due(actor, current)
     chat.mask_attempt_urls(current, previous.url)
     warnings = advice.collect_update_warnings(current, changes)
-    return UpdateResult(current, [*warnings, *advice.get_override_warnings(previous, current)])
+    return UpdateResult(current, [*warnings, *advice.get_override_warnings(previous, current)], cancellation)
 
 
 def _check_url(actor: Actor, endpoint: Endpoint, url: Any, errors: ErrorCollector) -> Target | None:
@@ -360,8 +367,7 @@ def _find_exposed_patterns(endpoint: Endpoint, columns: Mapping[str, Any]) -> Co
     if "filter" in columns:
         return events  # type: ignore[no-any-return]
     for name in columns.keys() & {"identity_ids", "channels"}:
-        old, new = getattr(endpoint, name), columns[name]
-        if old is not None and (new is None or not set(new) <= set(old)):
+        if admits_more(columns[name], getattr(endpoint, name)):
             return events  # type: ignore[no-any-return]
     return find_uncovered_patterns(endpoint.events, events)
 

@@ -90,7 +90,7 @@ def _update(actor: Actor, endpoint: Endpoint, values: Mapping[str, Any]) -> Upda
     stays_gone = endpoint.state.disabled_reason == GONE and "enabled" not in values
     if stays_gone and EndpointState.objects.filter(pk=endpoint.pk, disabled_reason=GONE).exists():
         warnings.append(GONE_WARNING)
-    return UpdateResult(updated.endpoint, [*updated.warnings, *warnings])
+    return updated._replace(warnings=[*updated.warnings, *warnings])
 
 
 def _find_ignored_key_options(endpoint: Endpoint, values: Mapping[str, Any]) -> Iterator[str]:

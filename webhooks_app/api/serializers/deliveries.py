@@ -82,7 +82,8 @@ class Delivery(serializers.Serializer):
     due_at = Timestamp(allow_null=True, help_text="When the next attempt is due. Null if there is none.")
     last_error = TextOrNull(
         help_text="Why the last attempt failed, or why the delivery finished without success. Otherwise "
-        "null. A canceled delivery can have the reason `superseded`, `event_cancelled` or `event_erased`."
+        "null. A canceled delivery can have the reason `superseded`, `unsubscribed`, `event_cancelled` or "
+        "`event_erased`."
     )
     first_delivered_at = Timestamp(allow_null=True)
     created_at = Timestamp()

@@ -221,6 +221,17 @@ class WebhookUpdated(Webhook):
         help_text="Possible mistakes, such as an unknown event type. These warnings did not prevent the "
         "request from taking effect.",
     )
+    cancelled_deliveries = serializers.IntegerField(
+        required=False,
+        help_text="The number of pending deliveries that an update has canceled, because they no longer "
+        "match the webhook's `events`, `identity_ids`, `channels` or `filter`.",
+    )
+    cancellation_job_id = serializers.CharField(
+        required=False,
+        allow_null=True,
+        help_text="The job that cancels the rest of a large backlog, or null. Its `done` counts the further "
+        "deliveries. None of them is sent meanwhile.",
+    )
 
     def to_representation(self, endpoint: Endpoint) -> dict[str, Any]:
         """Return the endpoint with the additional response fields from the context."""

@@ -106,7 +106,7 @@ class WebhookViewSet(ApiViewSet):
             return self._respond_with_new_webhook(result)
         endpoint = get_endpoint(self.actor, result.endpoint.public_id)
         self.headers["ETag"] = compute_etag(endpoint)
-        return self.respond(endpoint, warnings=result.warnings)
+        return self.respond(endpoint, warnings=result.warnings, **result.cancellation._asdict())
 
     def _read_new_webhook(self) -> dict[str, Any]:
         values = self.validated_data()
@@ -152,6 +152,9 @@ class WebhookViewSet(ApiViewSet):
 
         Set `enabled` to enable or disable the webhook.
 
+        Narrowing `events`, `identity_ids`, `channels` or `filter` cancels the pending deliveries that no
+        longer match.
+
         If the new `url` is on another host, you must send the secret values of `headers` and `authentication`
         again.
 
@@ -165,7 +168,7 @@ class WebhookViewSet(ApiViewSet):
         result = update_endpoint(self.actor, endpoint, changes, check=build_if_match_check(request._request))
         endpoint = get_endpoint(self.actor, id)
         self.headers["ETag"] = compute_etag(endpoint)
-        return self.respond(endpoint, warnings=result.warnings)
+        return self.respond(endpoint, warnings=result.warnings, **result.cancellation._asdict())
 
     @Operation(
         "deleteWebhook",

@@ -156,13 +156,20 @@ def is_subscribed(subscription: Subscription, event: EventAttributes) -> bool:
     """
     return (
         subscription.environment == event.environment
-        and (event.type in subscription._exact_types or event.type.startswith(subscription._prefixes))
-        and _matches_identity(subscription, event)
-        and (subscription.channels is None or not subscription.channels.isdisjoint(event.channels))
+        and is_selected(subscription, event)
         and _is_in_scope(subscription, event)
         and event.type not in NEVER_FANNED_OUT
         and event.backfill_endpoint_id in ("", subscription.endpoint_id)
         and (event.type not in OPERATIONAL_TYPES or _receives_operational_event(subscription, event))
+    )
+
+
+def is_selected(subscription: Subscription, event: EventAttributes) -> bool:
+    """Return whether the subscription's types, identities and channels select the event, in any scope."""
+    return (
+        (event.type in subscription._exact_types or event.type.startswith(subscription._prefixes))
+        and _matches_identity(subscription, event)
+        and (subscription.channels is None or not subscription.channels.isdisjoint(event.channels))
     )
 
 

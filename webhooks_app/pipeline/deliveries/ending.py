@@ -1,7 +1,7 @@
 """Finish deliveries without sending a request.
 
 A delivery fails in this way when it expires, and when its endpoint is disabled or deleted. It is withdrawn
-when a newer event supersedes it, and when its event is canceled or erased.
+when a newer event supersedes it, when its endpoint unsubscribes, and when its event is canceled or erased.
 """
 
 from collections import Counter
@@ -129,13 +129,13 @@ def finish_without_request(
     return failed, write_failure_events(tx, failed, now)
 
 
-def withdraw(tx: Tx, delivery_ids: Collection[int], now: datetime, *, reason: str) -> None:
+def withdraw(tx: Tx, delivery_ids: Collection[int], now: datetime, *, reason: str) -> set[int]:
     """Cancel the pending and the missed deliveries that are not in flight, without reporting a failure.
 
-    `reason` is one of WITHDRAWAL_REASONS. The caller holds the state row locks.
+    `reason` is one of WITHDRAWAL_REASONS. The caller holds the state row locks. Return the changed IDs.
     """
     if not delivery_ids:
-        return
+        return set()
     tx.execute(
         _WITHDRAW_DELIVERIES,
         {"reason": reason, "now": now, "ids": delivery_ids, "failed_states": FAILED_STATES},
@@ -145,3 +145,4 @@ def withdraw(tx: Tx, delivery_ids: Collection[int], now: datetime, *, reason: st
     stop_awaiting_receipts(tx, [row.delivery_id for row, _ in rows if row.attempts], status="failed")
     lanes = {(row.endpoint_id, lane) for row, lane in rows if lane is not None}
     mark_endpoints_due(tx, schedule_group_heads(tx, lanes, now), now)
+    return {row.delivery_id for row, _ in rows}

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from ...core.matching.ordering import get_turn
-from ...core.states import SUPERSEDED
+from ...core.states import SUPERSEDED, UNSUBSCRIBED
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Delivery, Event
@@ -120,7 +120,7 @@ _REOPEN_DELIVERIES: Final = f"""
         lapses = 0,
         lease_token = NULL,
         lease_until = NULL,
-        last_error = CASE WHEN last_error = '{SUPERSEDED}' THEN '' ELSE last_error END
+        last_error = CASE WHEN last_error IN ('{SUPERSEDED}', '{UNSUBSCRIBED}') THEN '' ELSE last_error END
     FROM %(rows)s
     WHERE id = v.delivery_id
         AND id IN %(ids)s

@@ -1,7 +1,8 @@
 """Describe which events an endpoint subscribes to."""
 
-from ...core.matching.subscriptions import Subscription
-from ...models import Endpoint
+from ...core.matching.channels import split_channels
+from ...core.matching.subscriptions import EventAttributes, Subscription
+from ...models import Endpoint, Event
 
 
 def build_subscription(endpoint: Endpoint) -> Subscription:
@@ -17,4 +18,20 @@ def build_subscription(endpoint: Endpoint) -> Subscription:
         endpoint_id=str(endpoint.pk),
         chosen_by_partner=endpoint.chosen_by_partner,
         channels=None if endpoint.channels is None else frozenset(endpoint.channels),
+    )
+
+
+def build_event_attributes(event: Event) -> EventAttributes:
+    """Return a stored event in the form used for event matching."""
+    return EventAttributes(
+        type=event.type,
+        tenant_id=event.tenant_id,
+        partner_id=event.partner_id,
+        identity_id=event.identity_id,
+        channels=split_channels(event.channels),
+        environment=event.environment,
+        about_endpoint_id=str(event.about_endpoint_id or ""),
+        backfill_endpoint_id=str(event.backfill_endpoint_id or ""),
+        # An operational event has a tenant ID only if that tenant may be notified.
+        notify_tenant=event.tenant_id is not None,
     )

@@ -18,6 +18,7 @@ from math import ceil
 from typing import NamedTuple
 from uuid import UUID
 
+from ...core.matching.narrowing import may_predate_narrowing
 from ...core.retries.decide import check_deadlines
 from ...core.states import DEAD_LETTERED, EXHAUSTED, PENDING
 from ...db.transactions import Tx
@@ -26,6 +27,7 @@ from ...models.delivery import DELAYED, ORDERED
 from ..delays.release import release_due
 from ..deliveries.ending import finish_without_request
 from ..deliveries.ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
+from ..deliveries.unsubscribed import cancel_unsubscribed
 from ..scheduling.admission import EndpointSnapshot
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..scheduling.states import EPOCH
@@ -121,6 +123,19 @@ class Candidates:
         """Return how many deliveries of an endpoint are candidates."""
         return sum(len(group) for groups in self.by_endpoint.get(endpoint_id, ()) for group in groups)
 
+    def list_deliveries(self, endpoint_id: int) -> list[ClaimedDelivery]:
+        """Return the deliveries of an endpoint's candidates."""
+        groups = chain.from_iterable(self.by_endpoint.get(endpoint_id, ()))
+        return list(chain.from_iterable(groups))
+
+    def remove(self, endpoint_id: int, delivery_ids: AbstractSet[int]) -> None:
+        """Remove finished deliveries from an endpoint's candidates."""
+        self.discard(delivery_ids)
+        for priority, groups in enumerate(self.by_endpoint.pop(endpoint_id, ())):
+            for group in groups:
+                if kept := tuple(delivery for delivery in group if delivery.id not in delivery_ids):
+                    self.add(kept, priority)
+
     def add_bound(self, endpoint_id: int, timestamp: float) -> None:
         """Record that the endpoint may have more deliveries due at this Unix timestamp."""
         self.bounds[endpoint_id] = min(timestamp, self.bounds.get(endpoint_id, timestamp))
@@ -182,12 +197,35 @@ def find_candidates(
         endpoint_id for endpoint_id in candidates.by_endpoint if endpoints[endpoint_id].stores_batches
     ]:
         _restore_batch(tx, candidates, endpoints[endpoint_id], now)
+    _drop_unsubscribed(tx, candidates, unsendable, endpoints, now=now)
     if unsendable:
         _finish_unsendable(tx, candidates, unsendable, now)
     # The first endpoints get the last request slots, and the order of the rows depends on the query plan.
     found = candidates.by_endpoint
     candidates.by_endpoint = {key: found[key] for key in read_limits if key in found}
     return candidates
+
+
+def _drop_unsubscribed(
+    tx: Tx,
+    candidates: Candidates,
+    unsendable: Sequence[_Unsendable],
+    endpoints: Mapping[int, EndpointSnapshot],
+    *,
+    now: datetime,
+) -> None:
+    """Cancel the due deliveries that their endpoint no longer subscribes to, before they are sent or fail."""
+    for endpoint_id, endpoint in endpoints.items():
+        narrowed_at = endpoint.state.narrowed_at
+        if narrowed_at is None:
+            continue
+        deliveries = candidates.list_deliveries(endpoint_id)
+        deliveries += [delivery for delivery, _ in unsendable if delivery.endpoint_id == endpoint_id]
+        ids = [delivery.id for delivery in deliveries if may_predate_narrowing(delivery.created, narrowed_at)]
+        if cancelled_ids := cancel_unsubscribed(tx, {endpoint_id: ids}, now):
+            candidates.remove(endpoint_id, cancelled_ids)
+            candidates.add_bound(endpoint_id, now.timestamp())
+            candidates.poll_again.add(endpoint_id)
 
 
 def _restore_batch(tx: Tx, candidates: Candidates, endpoint: EndpointSnapshot, now: datetime) -> None:

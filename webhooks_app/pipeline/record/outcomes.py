@@ -5,7 +5,7 @@ endpoint's policy. See `pipeline.work` for terms such as probe and generation.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from itertools import groupby
@@ -36,7 +36,7 @@ from ...core.retries.health import (
 )
 from ...core.retries.pacing import INITIAL_CONCURRENCY, Sample, adjust_concurrency, halve_concurrency
 from ...core.retries.retry import compute_jitter, hash_fraction, is_sender_fault, parse_control_header
-from ...core.states import PENDING, AttemptResult
+from ...core.states import CANCELLED, PENDING, AttemptResult
 from ...models import EndpointState
 from ..scheduling.admission import EndpointSnapshot
 from ..scheduling.poll_times import get_active_claims
@@ -81,6 +81,14 @@ class EvaluatedAttempt:
         self.succeeded = status == "succeeded"
         self.awaits_receipt = status == "awaiting_receipt"
         self.fails_permanently = status == "dead"
+
+    def mark_cancelled(self) -> None:
+        """Record a failure whose delivery was canceled, so that it is not missed or counted as unhealthy."""
+        self.outcome = replace(
+            self.outcome, state=CANCELLED, attempt_status="failed", due_at=None, disable=None, health="none"
+        )
+        self.due_at = None
+        self.fails_permanently = False
 
     @property
     def cause(self) -> str:

@@ -14,11 +14,13 @@ from random import random
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from ...core.matching.narrowing import may_predate_narrowing
 from ...core.states import PENDING
 from ...db.marks import set_mark
 from ...db.transactions import Tx, run_transaction
 from ...models.delivery import KEEP_FAILURE_TIME, Delivery
 from ..delays.waiting import delay_cancelled
+from ..deliveries.unsubscribed import cancel_unsubscribed
 from ..lease.buffering import mark_members
 from ..scheduling.limits import refund_tokens
 from ..scheduling.scheduler_state import get_scheduler_state
@@ -112,8 +114,9 @@ def _write_updated(
         _build_report(states, each, {key for (key,) in rows})
         for each, rows in zip(leases, updates, strict=True)
     ]
-    update_endpoints(states, reports)
     attempts = [each for recorded in reports for each in recorded.attempts]
+    _cancel_unsubscribed_failures(states, attempts)
+    update_endpoints(states, reports)
     _split_failed_batches(tx, attempts)
     fail_unconfirmed_attempts(tx, attempts)
     over_quota = insert_attempts(tx, attempts, states.now)
@@ -124,6 +127,21 @@ def _write_updated(
     if any(send_result.lacks_proxy for recorded in reports for send_result in recorded.unsent):
         set_mark(tx, PROXY_MARK, states.now)
     return reports
+
+
+def _cancel_unsubscribed_failures(states: States, attempts: Sequence[EvaluatedAttempt]) -> None:
+    """Cancel the deliveries whose request failed, if their endpoint has unsubscribed from them meanwhile."""
+    ids_by_endpoint: dict[int, list[int]] = {}
+    for attempt in attempts:
+        delivery = attempt.delivery
+        if attempt.succeeded or attempt.awaits_receipt or delivery.state != PENDING:
+            continue
+        if may_predate_narrowing(delivery.created, states.rows[delivery.endpoint_id].narrowed_at):
+            ids_by_endpoint.setdefault(delivery.endpoint_id, []).append(delivery.id)
+    if cancelled_ids := cancel_unsubscribed(states.tx, ids_by_endpoint, states.now):
+        for attempt in attempts:
+            if attempt.delivery.id in cancelled_ids:
+                attempt.mark_cancelled()
 
 
 def _split_failed_batches(tx: Tx, attempts: Sequence[EvaluatedAttempt]) -> None:

@@ -80,7 +80,7 @@ def build_message(
     # A project that gives a URL of its own may show the portal elsewhere, such as in a frame.
     verification_url = build_verification_url(endpoint) if needs_code and not contact.portal_url else ""
     account = load_account(endpoint, db_now())
-    recover_since = account.recovery_since if stage is Stage.RECOVERED else None
+    recover_since = account.recovery_since if stage in (Stage.RECOVERED, Stage.MISSED) else None
     with translation.override(contact.language or settings.LANGUAGE_CODE):
         context = {
             "endpoint": endpoint,

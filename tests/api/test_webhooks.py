@@ -296,6 +296,7 @@ def test_update(mine: Api) -> None:
     shown = {**changes, "description": "", "disabled_reason": "manual"}
     assert {name: changed[name] for name in shown} == shown
     assert changed.pop("warnings") == ["No event types are selected, so this endpoint receives no events."]
+    assert (changed.pop("cancelled_deliveries"), changed.pop("cancellation_job_id")) == (0, None)
     assert mine.get(path).json() == changed
 
 
@@ -305,6 +306,7 @@ def test_update_preserves_other_fields(mine: Api) -> None:
     before = mine.get(path).json()
     after = mine.patch(path, {"max_in_flight": 3}).json()
     assert after.pop("updated_at") > before.pop("updated_at")
+    assert (after.pop("cancelled_deliveries"), after.pop("cancellation_job_id")) == (0, None)
     assert after == {**before, "max_in_flight": 3, "warnings": []}
 
 

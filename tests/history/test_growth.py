@@ -40,6 +40,7 @@ LIMITS = {
     "actions.deliveries.samples.MAX_SCANNED_EVENTS": 200,
     "actions.endpoints.preview.MAX_SCANNED_EVENTS": 200,
     "actions.jobs.retry_now.MAX_INLINE_DELIVERIES": 10,
+    "actions.jobs.unsubscribe.BATCH_SIZE": 10,
     "admin.base.MAX_COUNTED_ROWS": 200,
     "admin.base.MAX_SCANNED_ROWS": 200,
     "admin.customer_page.MAX_SCANNED_CHANGES": 200,

@@ -14,6 +14,7 @@ from tests.history.measuring import Workload
 from tests.history.operations import name_request
 from tests.support import commands
 from tests.support.actions.builders import OPERATOR
+from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.retry_now import make_retries_due
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, InboundEvent, Tenant
 
@@ -100,6 +101,11 @@ def schedule_retries(session):
 
 def hasten_retries(session):
     make_retries_due(OPERATOR, Endpoint.objects.get(pk=session.values["acme_pk"]))
+
+
+def unsubscribe(session):
+    endpoint = Endpoint.objects.get(pk=session.values["acme_pk"])
+    update_endpoint(OPERATOR, endpoint, {"events": []})
 
 
 def queue_delivery(session):
@@ -329,5 +335,8 @@ _COMMANDS = [
         has_steps=True,
     ),
 ]
-_JOBS = [Workload("make retries due", "job hasten", hasten_retries, prepare=schedule_retries, job="hasten")]
+_JOBS = [
+    Workload("make retries due", "job hasten", hasten_retries, prepare=schedule_retries, job="hasten"),
+    Workload("unsubscribe", "job unsubscribe", unsubscribe, prepare=schedule_retries, job="unsubscribe"),
+]
 WORKLOADS = [*_API_LISTS, *_API_ROWS, *_API_CHANGES, *_PORTAL, *_ADMIN, *_COMMANDS, *_JOBS]

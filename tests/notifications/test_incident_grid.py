@@ -1,4 +1,4 @@
-"""The emails that an owner gets over several days, for each fault of a receiver and each amount of traffic."""
+"""The emails that an owner gets over several days, for each fault of a receiver and amount of traffic."""
 
 from datetime import timedelta
 

@@ -102,6 +102,9 @@ def test_emails_and_alerts_wait_for_a_real_delivery(create, play, clock, configu
     play(endpoint, "test")
     assert list_recipients("working again") == []
     play(endpoint, "event")
+    assert list_recipients("working again") == ["ops@shop.example"]
+    # The owner is emailed once the receiver accepts an event that has failed.
+    resend(OPERATOR, Delivery.objects.filter(state="pending").earliest("pk"))
     assert list_recipients("working again") == ["jo@acme.example", "ops@shop.example"]
 
 

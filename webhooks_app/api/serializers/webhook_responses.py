@@ -240,7 +240,10 @@ class WebhookUpdated(Webhook):
             for name, value in self.context.items()
             if name in self.fields
         }
-        return {**super().to_representation(endpoint), **additional_fields}
+        representation = super().to_representation(endpoint)
+        # Only an update returns these two, from the context.
+        del representation["cancelled_deliveries"], representation["cancellation_job_id"]
+        return {**representation, **additional_fields}
 
 
 class WebhookWithSecret(WebhookUpdated):

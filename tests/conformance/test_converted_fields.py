@@ -115,3 +115,66 @@ def test_other_value_is_removed_and_logged_once(send, caplog, value):
     assert "customer of order.paid" in message
     assert "placeholder" in message
     assert "Ann" not in message
+
+
+def rename_top_level(data):
+    return {{"amount": "total", "contact": "email"}.get(name, name): value for name, value in data.items()}
+
+
+def rename_in_place(data):
+    data["total"] = data.pop("amount")
+    return data
+
+
+@pytest.mark.parametrize(
+    "converter", [rename_top_level, rename_in_place, lambda data: {"n": data["n"], "total": data["amount"]}]
+)
+@pytest.mark.parametrize(
+    ("previous", "expected"), [({"amount": 1}, {"total": 1}), ({"n": None}, {"n": None})]
+)
+def test_previous_values_are_converted(send, converter, previous, expected):
+    converted = send({"n": 7, "amount": 2, "_previous": previous}, converter)
+    assert converted == {"n": 7, "total": 2, "_previous": expected}
+
+
+def test_previous_value_of_a_combined_field_is_complete(send):
+    data = {"first": "Ann", "last": "Lee", "_previous": {"last": "Kim"}}
+    converted = send(data, lambda data: {"name": f"{data['first']} {data['last']}"})
+    assert converted == {"name": "Ann Lee", "_previous": {"name": "Ann Kim"}}
+
+
+def test_converter_can_set_the_previous_values(send):
+    data = {"amount": 2, "_previous": {"amount": 1}}
+    assert send(data, lambda data: {"total": 2, "_previous": {}}) == {"total": 2, "_previous": {}}
+
+
+@pytest.mark.parametrize("name", ["contact", "email"])
+@pytest.mark.parametrize("protection", ["personal", "drop", "hash"])
+def test_converted_previous_values_are_protected(send, name, protection):
+    options = {"personal": [name]} if protection == "personal" else {"redact": {name: protection}}
+    if protection == "personal":
+        options["personal"].append("contact")
+    data = {"contact": "new@example.com", "amount": 2, "_previous": {"contact": IBAN, "amount": 1}}
+    previous = send(data, rename_top_level, **options)["_previous"]
+    assert IBAN not in str(previous)
+    assert set(previous) == ({"total", "email"} if protection == "hash" else {"total"})
+
+
+@pytest.mark.parametrize(
+    ("data", "omitted"),
+    [
+        ({"_omitted": ["amount", "notes"]}, ["notes", "total"]),
+        ({"amount": {"n": 1}, "_omitted": ["amount.text"]}, ["total.text"]),
+        ({"amount": 2, "_previous": {}, "_omitted": ["_previous.amount"]}, ["_previous.total"]),
+        ({"_omitted": ["amount", "contact"]}, ["total"]),
+    ],
+)
+def test_omitted_paths_follow_a_renamed_field(send, data, omitted):
+    assert send(data, rename_top_level, personal=["contact", "email"])["_omitted"] == omitted
+
+
+def test_omitted_path_stays_if_the_converter_needs_its_value(send):
+    def convert_cents(data):
+        return {"total": int(data["cents"]) / 100} if "cents" in data else {}
+
+    assert send({"_omitted": ["cents"]}, convert_cents) == {"_omitted": ["cents"]}

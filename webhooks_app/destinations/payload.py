@@ -4,6 +4,7 @@ import json
 import logging
 from dataclasses import replace
 from functools import lru_cache
+from typing import Any
 
 from django.urls import NoReverseMatch, get_script_prefix
 from django.utils.module_loading import import_string
@@ -11,7 +12,7 @@ from django.utils.module_loading import import_string
 from ..conf import Settings, current
 from ..conf.routing import reverse_url
 from ..conf.site_urls import build_site_url
-from ..core.events.large_fields import OMITTED, read_omitted_paths
+from ..core.events.conversion import convert_data
 from ..core.events.payload import Rules, apply_rules, withhold_after_conversion
 from ..core.events.personal import read_personal_fields, remove_personal_fields
 from ..core.events.redaction import select_rules
@@ -20,7 +21,6 @@ from ..core.events.type_names import url_name
 from ..core.events.versions import SCHEMA_VERSION, PayloadVersion, is_downgrade
 from ..core.extensions import UNKNOWN_VERSION
 from ..core.formats import ENVELOPE, FORMATS, Content, Event, FormatOptions, render
-from ..core.json.numbers import loads_exact
 from ..core.json.strict_json import encode
 from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
 from ..db.callbacks import savepoint_if_atomic
@@ -108,18 +108,7 @@ def _convert_event(
         # payload mode is `snapshot`. That list uses the field names of the endpoint's version, so it is
         # applied after the conversion.
         event = _get_filtered_event(event, replace(rules, only=None), cache)
-        close_broken_connections()
-        # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
-        # keeps a database error in the converter from aborting that transaction.
-        with savepoint_if_atomic(current().DATABASE), isolate_errors("payload_converter", converter):
-            data = loads_exact(event.data)
-            omitted = read_omitted_paths(data)
-            data = import_string(converter)(event.type, data, source_version, target_version)
-            if omitted and isinstance(data, dict | frozendict) and OMITTED not in data:
-                data = {**data, OMITTED: omitted}  # A converter that builds a new object can overlook it.
-            if data is None and event.data != b"null":
-                raise TypeError("The converter must return the data, but it returned None.")
-            converted = encode(data)
+        converted = _run_converter(converter, event, source_version, target_version)
         is_upgrade = not is_downgrade(source_version, target_version, current().API_VERSION)
         converted = _withhold_personal_fields(converted, event, rules, is_upgrade=is_upgrade)
         final_rules = Rules(only=rules.only, redact=rules.redact)
@@ -127,6 +116,23 @@ def _convert_event(
     if SCHEMA_VERSION in metadata:
         event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
     return event.with_api_version(target_version.api)
+
+
+def _run_converter(converter: str, event: Event, source: PayloadVersion, target: PayloadVersion) -> bytes:
+    """Return the JSON of an event's converted data. Raises ExtensionError if the converter fails."""
+
+    def convert(data: Any) -> Any:
+        # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
+        # keeps a database error in the converter from aborting that transaction.
+        with savepoint_if_atomic(current().DATABASE):
+            converted = import_string(converter)(event.type, data, source, target)
+        if converted is None and data is not None:
+            raise TypeError("The converter must return the data, but it returned None.")
+        return converted
+
+    close_broken_connections()
+    with isolate_errors("payload_converter", converter):
+        return encode(convert_data(event.data, convert))
 
 
 def _withhold_personal_fields(converted: bytes, source: Event, rules: Rules, *, is_upgrade: bool) -> bytes:

@@ -205,6 +205,7 @@ def test_get_event_after_fan_out(mine: Api) -> None:
         "sequence": 3,
         "sequence_id": None,
         "context": None,
+        "type_version": 1,
         "subject": "s",
         "environment": "live",
         "occurred_at": "2026-10-01T12:00:00.123Z",

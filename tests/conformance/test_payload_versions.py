@@ -27,13 +27,17 @@ def convert(event_type, data, source, target):
     return {"total": data["amount"], "mail": data.get("email"), "other": 1}
 
 
+def keep(event_type, data, source, target):
+    return data
+
+
 @pytest.fixture
 def upgrade(product: Any) -> Callable[..., None]:
     product(SITE_URL=SITE)
     event_types.event_type("order.paid", version=7, schema={"title": "old"})
 
     def raise_versions(**settings: Any) -> None:
-        product(API_VERSION="2027-01-01", **settings)
+        product(**{"API_VERSION": "2027-01-01", "PAYLOAD_CONVERTER": f"{__name__}.keep", **settings})
         event_types._types.clear()
         schema = {"title": "new", "type": "object", "properties": {"email": {"type": "string"}}}
         event_types.event_type(

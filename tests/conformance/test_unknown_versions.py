@@ -10,7 +10,7 @@ from tests.conformance.driving import emit_event
 from tests.support.changing_types import CHANGES, OLD, TOTAL, deploy
 from tests.support.pipeline.driving import tick
 from tests.support.pipeline.fixtures import Clock
-from webhooks_app import endpoints, event_types
+from webhooks_app import endpoints
 from webhooks_app.core.errors.causes import FixedBy, explain_failure
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, EndpointState
@@ -70,14 +70,12 @@ def test_delivery_waits_for_the_new_code(
     assert [event["data"] for event in events] == [{"total": TOTAL}] * 2
 
 
-@pytest.mark.parametrize("case", ["unpinned", "pinned to the new version", "unregistered type"])
+@pytest.mark.parametrize("case", ["unpinned", "pinned to the new version"])
 def test_other_deliveries_do_not_wait(product: Any, consumer: Consumer, case: str):
     deploy(NEW if case == "pinned to the new version" else OLD, product)
     endpoints.create(consumer.url, ["order.*"], "acme", api_version=None if case == "unpinned" else "latest")
     deploy(NEW, product)
     emit_event(NEW.data)
     deploy(OLD, product)
-    if case == "unregistered type":
-        event_types._types.clear()
     tick()
     assert [json.loads(request.body)["data"] for request in consumer.requests] == [{"amount": TOTAL}]

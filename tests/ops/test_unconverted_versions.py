@@ -15,7 +15,7 @@ def convert(event_type, data, source, target):
     return data
 
 
-def test_doctor_reports_endpoints_that_get_new_data_with_an_old_version(configure):
+def test_doctor_reports_endpoints_that_need_a_converter(configure):
     event_type("user.made", version=2)
     snapshot, _ = create_endpoint(
         QUEUE_URL, ["order.*"], platform=True, payload_mode="snapshot", fields=["n"]
@@ -24,7 +24,8 @@ def test_doctor_reports_endpoints_that_get_new_data_with_an_old_version(configur
     create_endpoint(QUEUE_URL, ["*"], platform=True)
 
     def reported():
-        text = " ".join(finding.message for finding in versions.check_pinned_versions())
+        findings = [*versions.check_converter(), *versions.check_pinned_versions()]
+        text = " ".join(finding.message for finding in findings)
         return [endpoint for endpoint in (snapshot, pinned) if endpoint.public_id in text]
 
     assert reported() == []

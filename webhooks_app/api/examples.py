@@ -122,6 +122,7 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "TrustPolicy.policy": build_trust_policy(_PRINCIPAL_ARN, _EXTERNAL_ID),
     "same_url": [],
     "secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw",
+    "type_version": 2,
     "sequence_id": "seq_9f2c41d07be85a63c1d94e0f72ab5c38",
     "subject": "orders/7",
     "tenant_id": "42",

@@ -10,6 +10,8 @@ from .text.texts import Text, translatable
 
 # The code for an event whose schema version is newer than the sending process's.
 UNKNOWN_VERSION: Final = "unknown_version"
+# The code for an event that an endpoint expects in another schema version, while there is no converter.
+MISSING_CONVERTER: Final = "missing_converter"
 # The code for an event whose stored body the sending process cannot decode.
 UNDECODABLE_BODY: Final = "undecodable_body"
 # The explanation for each code of an `ExtensionError`.
@@ -21,6 +23,9 @@ RENDER_ERRORS: Final[Mapping[str, Text]] = {
     ),
     UNKNOWN_VERSION: translatable(
         "The event's payload version was not yet deployed on our side, so the event was not sent."
+    ),
+    MISSING_CONVERTER: translatable(
+        "We cannot yet convert the event to the endpoint's payload version, so it was not sent."
     ),
     UNDECODABLE_BODY: translatable("The stored event could not be read on our side, so it was not sent."),
 }
@@ -49,8 +54,7 @@ NO_ENDPOINT: Final = EndpointInfo()
 class ExtensionError(ValueError):
     """A signature scheme, body format or payload converter raised an error or is no longer configured.
 
-    `code` names the extension point, or is `UNKNOWN_VERSION` or `UNDECODABLE_BODY`. It is recorded as the
-    attempt's detail.
+    `code` is a key of `RENDER_ERRORS`. It is recorded as the attempt's detail.
     """
 
     def __init__(self, code: str) -> None:

@@ -1,6 +1,5 @@
 """Build an endpoint's payload by applying field selection, personal data rules and redaction."""
 
-import json
 import logging
 from dataclasses import replace
 from functools import lru_cache
@@ -19,7 +18,7 @@ from ..core.events.redaction import select_rules
 from ..core.events.relay import DATA_ENCODING, NO_DATA
 from ..core.events.type_names import url_name
 from ..core.events.versions import SCHEMA_VERSION, PayloadVersion, is_downgrade
-from ..core.extensions import UNKNOWN_VERSION
+from ..core.extensions import MISSING_CONVERTER, UNKNOWN_VERSION
 from ..core.formats import ENVELOPE, FORMATS, Content, Event, FormatOptions, render
 from ..core.json.strict_json import encode
 from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
@@ -96,11 +95,19 @@ def _convert_event(
     if source_version == target_version:
         return _get_filtered_event(event, rules, cache)
     if event.type.startswith(RESERVED_TYPE_PREFIX) or DATA_ENCODING in metadata or NO_DATA in metadata:
-        event = _get_filtered_event(event, rules, cache)
-    elif source_version.schema != target_version.schema and _is_unknown_version(event):
+        # There are no fields to convert, so the event keeps the version of its type.
+        return _get_filtered_event(event, rules, cache).with_api_version(target_version.api)
+    changes_schema = source_version.schema != target_version.schema
+    if changes_schema and _is_unknown_version(event):
         fail(UNKNOWN_VERSION, f"This process does not know version {source_version.schema} of {event.type}.")
+    elif changes_schema and converter is None:
+        fail(
+            MISSING_CONVERTER,
+            f"Version {source_version.schema} of {event.type} cannot be sent as version "
+            f"{target_version.schema}, because PAYLOAD_CONVERTER is not set.",
+        )
     elif converter is None:
-        _log_missing_converter(source_version, target_version)
+        _log_missing_converter(source_version.api, target_version.api)
         event = _get_filtered_event(event, rules, cache)
     else:
         # Personal and redacted fields are removed before the conversion, which could rename them, and again
@@ -113,8 +120,8 @@ def _convert_event(
         converted = _withhold_personal_fields(converted, event, rules, is_upgrade=is_upgrade)
         final_rules = Rules(only=rules.only, redact=rules.redact)
         event = _filter_event(event.with_data(converted), final_rules, source=event.data)
-    if SCHEMA_VERSION in metadata:
-        event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
+    if changes_schema:
+        event = event.with_type_version(target_version.schema)
     return event.with_api_version(target_version.api)
 
 
@@ -154,13 +161,13 @@ def _is_unknown_version(event: Event) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _log_missing_converter(source: PayloadVersion, target: PayloadVersion) -> None:
-    """Log once for each pair of versions."""
+def _log_missing_converter(source_api: str, target_api: str) -> None:
+    """Log once for each pair of API versions."""
     logger.warning(
-        "A pinned webhook gets data of API version %s (schema %s) labeled as %s (schema %s), because "
-        "PAYLOAD_CONVERTER is not set. Run webhooks_doctor to list such webhooks.",
-        *source,
-        *target,
+        "A pinned webhook gets data of API version %s labeled as %s, because PAYLOAD_CONVERTER is not set. "
+        "Run webhooks_doctor to list such webhooks.",
+        source_api,
+        target_api,
     )
 
 

@@ -20,6 +20,7 @@ from ..event_types.published import PublishedType
 from .event_schemas import (
     BACKFILL_SCHEMA,
     REPLAY_COMPONENT,
+    TYPE_VERSION_SCHEMA,
     build_envelope_schema,
     build_operation,
     data_schema,
@@ -170,5 +171,9 @@ def _build_cloud_event_schema(event_type: PublishedType, data: Schema) -> Schema
         "time": {"type": "string", "format": "date-time"},
         "data": data,
     }
-    optional = {**dict.fromkeys(_OPTIONAL_ATTRIBUTES, _STRING), "backfill": BACKFILL_SCHEMA}
+    optional = {
+        **dict.fromkeys(_OPTIONAL_ATTRIBUTES, _STRING),
+        "typeversion": TYPE_VERSION_SCHEMA,
+        "backfill": BACKFILL_SCHEMA,
+    }
     return {"type": "object", "required": list(required), "properties": required | optional}

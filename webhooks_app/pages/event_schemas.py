@@ -30,6 +30,10 @@ _SEQUENCE_ID: Final = {
     "type": "string",
     "description": "Present if `sequence` is not null. Compare numbers only if this ID is the same.",
 }
+TYPE_VERSION_SCHEMA: Final = {
+    "type": "integer",
+    "description": "The version of the type that the data has. If it is absent, the version is 1.",
+}
 BACKFILL_SCHEMA: Final = {
     "type": "boolean",
     "description": "Present and true if a backfill has sent the event for an object that already existed.",
@@ -111,6 +115,7 @@ def build_envelope_schema(event_type: PublishedType, data: Schema) -> dict[str, 
         "data": data,
     }
     optional = {
+        "type_version": TYPE_VERSION_SCHEMA,
         "sequence_id": _SEQUENCE_ID,
         "backfill": BACKFILL_SCHEMA,
         "context": _CONTEXT,
@@ -127,6 +132,7 @@ def envelope_example(event_type: PublishedType) -> dict[str, Any] | None:
     return {
         "id": _EXAMPLE_EVENT_ID,
         "type": event_type.name,
+        **({"type_version": event_type.version} if event_type.version > 1 else {}),
         "api_version": "2026-10-01",
         "occurred_at": "2026-10-01T12:00:00.000Z",
         "tenant_id": "42",

@@ -1,6 +1,5 @@
 """Send a request immediately, outside the retry schedule: manual resends and test events."""
 
-import json
 from dataclasses import replace
 from typing import Any
 
@@ -8,11 +7,13 @@ from django.db import transaction
 
 from ... import conf
 from ...core.chat.urls import detect_chat_format
-from ...core.events.versions import SCHEMA_VERSION
+from ...core.events.versions import add_type_version
 from ...core.extensions import ExtensionError
 from ...core.formats import Content, Event
 from ...core.formats.chat import CHAT_FORMATS
 from ...core.pull import QUEUED
+from ...core.retries.decide import is_render_error
+from ...core.states import AttemptResult
 from ...db import transactions
 from ...db.tenancy import check_not_suspended
 from ...destinations import batches
@@ -93,12 +94,17 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
         raise ActionError("the delivery cannot be sent at the moment", code="unavailable")
     attempt = Attempt.objects.select_related("delivery").get(pk=outcome.attempt_id)
     with transaction.atomic(using=conf.current().DATABASE):
-        if attempt.error:
+        if attempt.error and not _is_unrendered(attempt):
             resent = EndpointState.objects.filter(pk=row.endpoint_id, endpoint__url=row.endpoint.url)
             resent.update(test_failed_at=attempt.created_at)
         details = {"delivery": row.public_id, "attempt": attempt.public_id, "status": attempt.status}
         audit.record(actor, "delivery.resent", row.endpoint, details={**details, "error": attempt.error})
     return attempt
+
+
+def _is_unrendered(attempt: Attempt) -> bool:
+    """Return whether the request could not be built, which says nothing about the receiver."""
+    return is_render_error(AttemptResult(error=attempt.error, detail=attempt.detail))
 
 
 def _check_server_can_send() -> None:
@@ -282,7 +288,7 @@ def _record_test(actor: Actor, attempt: Attempt, url: str) -> None:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         attempt.save(using=alias, force_insert=True)
-        if attempt.trigger != Attempt.Trigger.FORGED:
+        if attempt.trigger != Attempt.Trigger.FORGED and not _is_unrendered(attempt):
             state = EndpointState.objects.filter(pk=attempt.endpoint_id, endpoint__url=url)
             if attempt.error:
                 state.update(test_failed_at=attempt.created_at)
@@ -334,12 +340,14 @@ def render_test_content(config: EndpointConfig, attempt: Attempt, data: Any) -> 
     endpoint = attempt.endpoint
     now = attempt.created_at
     body = build_operational_body(attempt.event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
-    event = Event(body, environment=endpoint.environment, attributes=add_schema_version(event_type))
+    attributes = add_schema_version(event_type)
+    event = Event(add_type_version(body, attributes), environment=endpoint.environment, attributes=attributes)
     options = config.format_options_at(now.timestamp())
     if data == {} and (version := get_pinned_version(event_type, event, options)):
         # A type without an example has nothing to convert, so its event starts in the endpoint's version.
-        attributes = event.attributes and json.dumps({SCHEMA_VERSION: version.schema})
-        event = replace(event, attributes=attributes).with_api_version(version.api)
+        event = event.with_api_version(version.api)
+        if version.schema != (event.type_version or 1):
+            event = event.with_type_version(version.schema)
     return render_content(event_type, event, options, {})
 
 
@@ -352,7 +360,9 @@ def _prepare_test(
     try:
         content = render_test_content(config, attempt, data)
     except ExtensionError as error:
-        config, content = replace(config, error_code=error.result.error), Content(b"")
+        config = replace(config, error_code=error.result.error)
+        content = Content(b"")
+        attempt.detail = error.code
     sent_at = int(attempt.created_at.timestamp())
     message = Message(
         attempt.event_id, attempt.event_type, content, attempt.public_id, 1, sent_at, is_test=True
@@ -363,7 +373,8 @@ def _prepare_test(
 def _populate_attempt(attempt: Attempt, config: EndpointConfig, sent: SentRequest) -> None:
     result = sent.result
     attempt.status = Attempt.Status.SUCCEEDED if result.ok else Attempt.Status.FAILED
-    attempt.error, attempt.detail = result.error, result.detail
+    attempt.error = result.error
+    attempt.detail = attempt.detail or result.detail
     attempt.http_status, attempt.duration_ms = result.http_status, result.duration_ms
     attempt.url, attempt.target_ip = config.display_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature

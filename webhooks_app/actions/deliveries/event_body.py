@@ -6,6 +6,7 @@ from ... import conf
 from ...core import formats
 from ...core.compression import is_plain
 from ...core.events.context import add_context
+from ...core.events.versions import add_type_version
 from ...destinations.payload import redact_event
 from ...models import Event, OutboxEntry
 from ...pipeline.events.payloads import read_payloads
@@ -33,7 +34,8 @@ def _load_from_outbox(event: Event) -> formats.Event | None:
     """Read the body of an unsaved event, which fan-out has not reached yet."""
     entries = OutboxEntry.objects.using(event.outbox_alias).filter(event_id=event.public_id)
     for body, context, attributes in entries.values_list("body", "context", "attributes"):
-        return formats.Event(add_context(bytes(body), context), attributes=attributes)
+        envelope = add_context(add_type_version(bytes(body), attributes), context)
+        return formats.Event(envelope, attributes=attributes)
     return None
 
 

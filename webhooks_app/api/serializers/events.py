@@ -168,6 +168,10 @@ class EventDetail(Event):
     context = serializers.SerializerMethodField(
         help_text="Who or what caused the event. Null if it has no context, or its payload has been removed."
     )
+    type_version = serializers.SerializerMethodField(
+        help_text="The version of the type in which the event was emitted, and which `data` has. Null once "
+        "the payload has been removed."
+    )
     data = serializers.SerializerMethodField(
         help_text="The payload. For a tenant or partner, redacted fields are dropped or hashed as in "
         "deliveries. Null once it has been removed."
@@ -182,6 +186,11 @@ class EventDetail(Event):
         """Return the event's context, which the view has read from the body."""
         context: dict[str, str] | None = self.context["context"]
         return context
+
+    def get_type_version(self, event: EventRow) -> int | None:
+        """Return the type's version, which the view has read from the body."""
+        type_version: int | None = self.context["type_version"]
+        return type_version
 
     @extend_schema_field(OpenApiTypes.ANY)
     def get_data(self, event: EventRow) -> Any:

@@ -206,7 +206,11 @@ class EventViewSet(ApiViewSet):
             CallerThrottle().count(self.request, self, extra_requests)
         envelope = loads_exact(body) if body else {}
         return self.respond(
-            event, **{name: envelope.get(name) for name in ("sequence_id", "context", "data")}
+            event,
+            data=envelope.get("data"),
+            sequence_id=envelope.get("sequence_id"),
+            type_version=envelope.get("type_version", 1) if body else None,
+            context=envelope.get("context"),
         )
 
     @Operation(

@@ -1,8 +1,9 @@
-"""The payload versions that an endpoint is pinned to.
+"""The payload versions that a request states, and those that an endpoint is pinned to.
 
 A pinned endpoint keeps receiving these versions after the project publishes newer ones.
 """
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
@@ -16,12 +17,32 @@ BULK_PIN: Final = "bulk_pin"
 # has all versions, so that a release that ignores the key reads a complete pin with the same versions.
 PINNED_TYPES: Final = "pinned_types"
 
+# Most events are at version 1, and this finds the others without parsing their attributes.
+_LATER_VERSION: Final = re.compile(rf'"{SCHEMA_VERSION}": ?([2-9]|\d\d+)[,}}]')
+
 
 class PayloadVersion(NamedTuple):
     """The project's API_VERSION and an event type's `version`."""
 
     api: str
     schema: int
+
+
+def add_type_version(envelope: bytes, attributes: str | None) -> bytes:
+    """Return the envelope with the version in its stored attributes, unless that is version 1.
+
+    The field `type_version` is added when an event is read, so the previous release can read stored bodies.
+    """
+    match = _LATER_VERSION.search(attributes) if attributes else None
+    return set_type_version(envelope, int(match[1])) if match else envelope
+
+
+def set_type_version(envelope: bytes, version: int) -> bytes:
+    """Return the envelope with this `type_version` after `type`. All other bytes are unchanged."""
+    head, next_key, rest = envelope.partition(b',"api_version":')
+    if not next_key:  # A damaged body must fail only its own event, when it is rendered.
+        return envelope
+    return b'%b,"type_version":%d%b%b' % (head.partition(b',"type_version":')[0], version, next_key, rest)
 
 
 def is_downgrade(source: PayloadVersion, target: PayloadVersion, current_api: str) -> bool:

@@ -8,17 +8,19 @@ from functools import cached_property
 from typing import Any, Final
 
 from ..events.relay import DATA_ENCODING, NO_DATA, OCTET_STREAM, restore_bytes
-from ..events.versions import PinnedVersions
+from ..events.versions import SCHEMA_VERSION, PinnedVersions, set_type_version
 from ..extensions import NO_ENDPOINT, EndpointInfo
 from ..text.texts import MaybeLazy
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
+_TYPE_VERSION: Final = re.compile(rb'","type_version":(\d+)')
 # Matches the fields before `data` in an envelope as `core.events.envelope` writes it. This is four times as
 # fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON), sequence number,
 # sequence ID (see `core.events.sequence_ids`), the mark of a backfill and the context (as JSON).
 _HEAD: Final = re.compile(
-    rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
+    rb'\{"id":"([\w-]+)","type":"([\w./:-]+)",(?:"type_version":\d+,)?'
+    rb'"api_version":%b,"occurred_at":"([^"\\]+)",'
     rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),'
     rb'(?:"sequence_id":"(\w+)",)?("backfill":true,)?'
     rb'(?:"context":(\{(?:"\w+":%b,?)+\}),)?"data":' % ((_JSON_STRING,) * 4),
@@ -176,10 +178,15 @@ class Event:
         return self.envelope[self._head.end() : self._data_end]
 
     @property
+    def type_version(self) -> int | None:
+        """The version of the data's type, or None if the envelope states none, which means version 1."""
+        match = _TYPE_VERSION.match(self.envelope, self._head.end(2))
+        return int(match[1]) if match else None
+
+    @property
     def _api_version_span(self) -> slice:
-        return slice(
-            self._head.end(2) + len(b'","api_version":'), self._head.start(3) - len(b',"occurred_at":"')
-        )
+        key = b',"api_version":'
+        return slice(self.envelope.index(key) + len(key), self._head.start(3) - len(b',"occurred_at":"'))
 
     @property
     def api_version(self) -> str:
@@ -190,6 +197,11 @@ class Event:
         """Return a copy of the event with its `api_version` replaced."""
         span, encoded = self._api_version_span, json.dumps(version, ensure_ascii=False).encode()
         return replace(self, envelope=self.envelope[: span.start] + encoded + self.envelope[span.stop :])
+
+    def with_type_version(self, version: int) -> Event:
+        """Return a copy of the event that states this version of its type."""
+        attributes = json.dumps({**self.metadata, SCHEMA_VERSION: version})
+        return replace(self, envelope=set_type_version(self.envelope, version), attributes=attributes)
 
     def with_data(self, data: bytes) -> Event:
         """Return a copy of the event with its data replaced."""

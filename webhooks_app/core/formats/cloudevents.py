@@ -85,8 +85,9 @@ def _build_attributes(event: Event, options: FormatOptions, metadata: Attributes
         attributes["environment"] = event.environment
     if event.traceparent:
         attributes["traceparent"] = event.traceparent
-    if metadata:
-        attributes |= {name: value for name, value in metadata.items() if "_" not in name}
+    attributes |= {name: value for name, value in metadata.items() if "_" not in name}
+    if type_version := event.type_version:
+        attributes["typeversion"] = type_version
     return attributes | _describe_origin(event, metadata)
 
 

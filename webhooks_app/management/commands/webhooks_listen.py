@@ -97,6 +97,8 @@ class Command(AppCommand):
     def _forward(self, receiver_url: str, event: dict[str, Any], key: SigningKey) -> None:
         envelope = {name: event[name] for name in ENVELOPE_FIELDS}
         envelope |= {name: event[name] for name in ("sequence_id", "context") if event.get(name)}
+        if (event.get("type_version") or 1) > 1:
+            envelope["type_version"] = event["type_version"]
         body = encode({**envelope, "api_version": current().API_VERSION})
         request = UnsignedRequest(event["id"], int(time.time()), body)
         headers = {

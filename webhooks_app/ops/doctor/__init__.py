@@ -40,6 +40,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("DNS", environment.check_dns),
     (network.SUBJECT, network.check_network),
     ("SSRF protection", environment.check_ssrf_protection),
+    (versions.CONVERTER_SUBJECT, versions.check_converter),
     ("payload versions", versions.check_pinned_versions),
     ("payload versions", versions.check_ended_versions),
     ("payload versions", versions.check_unpinned_subscribers),

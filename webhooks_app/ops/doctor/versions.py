@@ -8,12 +8,22 @@ from django.db.models import Max
 
 from ...conf import current
 from ...core.events.versions import SCHEMA_VERSION
+from ...core.extensions import MISSING_CONVERTER
 from ...core.matching.subscriptions import matches
-from ...event_types import event_types, list_active_types, match_event_types, matches_only_retired
+from ...core.states import PENDING
+from ...event_types import (
+    event_types,
+    get_schema_versions,
+    list_active_types,
+    match_event_types,
+    matches_only_retired,
+)
 from ...models import Delivery, Endpoint, Event
 from ...pipeline.events.payloads import read_payloads
-from .finding import Finding, warning
+from ..holds import ACTIVE
+from .finding import Finding, failed, warning
 
+CONVERTER_SUBJECT = "payload converter"
 MAX_LISTED_ENDPOINTS = 5
 MAX_LISTED_SUBSCRIBERS = 50
 # Events have no index on their type, so only this many of the newest are searched.
@@ -21,32 +31,64 @@ MAX_SEARCHED_EVENTS = 100_000
 PAYLOADS_PER_QUERY = 200
 
 
+def check_converter() -> Iterator[Finding]:
+    """Fail if deliveries wait for PAYLOAD_CONVERTER, or if the next event of a type would.
+
+    Such an endpoint is not stalled while it receives its other types.
+    """
+    if current().PAYLOAD_CONVERTER is not None or not get_schema_versions():
+        return
+    rows = Endpoint.objects.filter(ACTIVE, deleted_at=None, formats__0__has_key="since")
+    # This also finds a stored event of an earlier version, and a delivery from before a change of the pin.
+    waiting = Delivery.objects.filter(
+        endpoint__in=rows,
+        state=PENDING,
+        priority__in=set(Delivery.Priority) - {Delivery.Priority.LIVE},
+        last_error="internal_error",
+        attempt_rows__detail=MISSING_CONVERTER,
+    )
+    waiting_ids = set(waiting.order_by().values_list("endpoint_id", flat=True).distinct())
+    affected = [
+        endpoint.public_id
+        for endpoint in rows.only("public_id", "events", "formats").order_by("pk").iterator()
+        if endpoint.pk in waiting_ids or _needs_converter(endpoint)
+    ]
+    if affected:
+        yield failed(
+            CONVERTER_SUBJECT,
+            "endpoints that cannot get events in the version of a type that they are pinned to: "
+            f"{len(affected)}, including {', '.join(affected[:MAX_LISTED_ENDPOINTS])}",
+            "Set PAYLOAD_CONVERTER, and the waiting deliveries are sent. If the versions are compatible, the "
+            "converter can return its data unchanged.",
+        )
+
+
+def _needs_converter(endpoint: Endpoint) -> bool:
+    pinned = endpoint.pinned_versions
+    return pinned is not None and any(
+        definition.get_sent_version(pinned) != definition.version
+        for definition in match_event_types(endpoint.events)
+    )
+
+
 def check_pinned_versions() -> Iterator[Finding]:
-    """Report the endpoints that get data in a new version, labeled with the version they are pinned to."""
+    """Report the endpoints that get data of a new API version, labeled with the one they are pinned to."""
     settings = current()
     if settings.PAYLOAD_CONVERTER is not None:
         return
     rows = Endpoint.objects.filter(deleted_at=None, formats__0__has_key="api_version")
-    candidates = rows.only("public_id", "events", "formats").order_by("pk").iterator()
-    outdated = [endpoint.public_id for endpoint in candidates if _is_outdated(endpoint)]
+    outdated = [
+        endpoint.public_id
+        for endpoint in rows.only("public_id", "formats").order_by("pk").iterator()
+        if endpoint.api_version not in (None, settings.API_VERSION)
+    ]
     if outdated:
         yield warning(
             "payload versions",
-            "endpoints that are pinned to an older version get unconverted data with that version's label: "
-            f"{len(outdated)}, including {', '.join(outdated[:MAX_LISTED_ENDPOINTS])}",
+            "endpoints that are pinned to an older API version get unconverted data with that version's "
+            f"label: {len(outdated)}, including {', '.join(outdated[:MAX_LISTED_ENDPOINTS])}",
             'Set PAYLOAD_CONVERTER, or set the api_version of these endpoints to "latest" or null.',
         )
-
-
-def _is_outdated(endpoint: Endpoint) -> bool:
-    pinned = endpoint.pinned_versions
-    return pinned is not None and (
-        endpoint.api_version not in (None, current().API_VERSION)
-        or any(
-            definition.get_sent_version(pinned) != definition.version
-            for definition in match_event_types(endpoint.events)
-        )
-    )
 
 
 def check_ended_versions() -> Iterator[Finding]:

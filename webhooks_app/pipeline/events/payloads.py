@@ -11,6 +11,7 @@ from ...core.compression import UndecodableError, decode_body
 from ...core.events.context import add_context
 from ...core.events.envelope import add_backfill_mark, build_replay_envelope
 from ...core.events.sequence_ids import NumberedEvent, add_sequence_id, add_subject_sequence_id
+from ...core.events.versions import add_type_version
 from ...db.batching import Result
 from ...db.rejected_writes import is_read_only
 from ...db.sequence_key import KEY_COLUMNS_SQL, get_or_create_key
@@ -119,7 +120,7 @@ def read_payloads(
 ) -> dict[int, Payload]:
     """Return the payloads by event primary key, with one query plus one for each other outbox database.
 
-    `body` includes the fields that are added later: a sequence ID, the mark of a backfill and a context.
+    `body` includes the fields that are added to the stored one, such as a sequence ID and a context.
 
     `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
     a backup and the entry's primary key now belongs to another event. Check `is_undecodable` before you read
@@ -229,6 +230,7 @@ def _build_payload(
         if _log_limiter.allow(str(error)):
             logger.error("The stored body of event %s cannot be decoded, because %s.", row.public_id, error)
     else:
+        body = body and add_type_version(body, attributes)
         if body and (event := row.get_numbered_event()):
             body = add_sequence_id(sequence_key, event, body)
             attributes = add_subject_sequence_id(sequence_key, event, attributes)

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ...core.extensions import UNDECODABLE_BODY, UNKNOWN_VERSION
+from ...core.extensions import MISSING_CONVERTER, UNDECODABLE_BODY, UNKNOWN_VERSION
 from ...core.retries.decide import RENDER_GRACE_SECONDS, is_render_error
 from ...core.states import PENDING
 from ...destinations.config import EndpointConfig
@@ -56,7 +56,7 @@ def _is_suspect(send_result: SendResult) -> bool:
         send_result.sent is not None
         and is_render_error(send_result.sent.result)
         # A worker with newer code may be able to render it.
-        and send_result.sent.result.detail not in (UNKNOWN_VERSION, UNDECODABLE_BODY)
+        and send_result.sent.result.detail not in (UNKNOWN_VERSION, MISSING_CONVERTER, UNDECODABLE_BODY)
         and not send_result.is_unrenderable
         and delivery.trigger != "manual"
         and not delivery.is_ping

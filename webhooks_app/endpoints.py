@@ -159,8 +159,8 @@ class _Options(TypedDict, total=False):
     # Send several events per request, as a JSON array: {"max_events": 100, "max_seconds": 5}.
     batch: Mapping[str, int] | None
     format: str
-    # "latest" keeps the endpoint on the current payload versions when you publish new versions.
-    api_version: str | None
+    api_version: str | None  # "latest" keeps the current payload versions when you publish new ones.
+    event_versions: Mapping[str, int] | None  # Keeps single types on a version: {"order.paid": 1}.
     # The `source` attribute of the CloudEvents formats.
     source: str | None
     # Which fields of an event's data are sent. "thin" sends all except personal fields. "fat" also sends the

@@ -31,6 +31,7 @@ WEBHOOK = {
         "breaker": {"failures": 3},
     },
     "method": "POST",
+    "event_versions": {},
     "headers": [{"name": "X-A", "value": "b", "secret": True}],
     "max_in_flight": 2,
     "min_in_flight": 2,

@@ -113,6 +113,8 @@ CASES = [
     (INVALID, {"format": "xml"}),
     (VALID, {"api_version": "latest"}),
     (INVALID, {"api_version": "1999-01-01"}),
+    (VALID, {"event_versions": {"order.paid": 1}}),
+    (INVALID, {"event_versions": {"order.paid": 2}}),
     (VALID, {"source": " /orders", "format": "cloudevents"}),
     (INVALID, {"source": "two words"}),
     (VALID, {"payload_mode": "snapshot", "fields": ["total"]}),
@@ -272,7 +274,7 @@ IN_PORTAL = {
 INTERFACES: dict[Callable[..., Warnings], set[str]] = {
     use_python: set(FIELDS),
     use_rest: FIELDS.keys() - {"existing_secrets"},
-    use_admin: FIELDS.keys() - {"existing_secrets", "earliest"},
+    use_admin: FIELDS.keys() - {"existing_secrets", "earliest", "event_versions"},
     use_portal: IN_PORTAL,
     use_json_file: CREATION_FIELDS.keys() - {"pull"},
     use_csv_file: CREATION_FIELDS.keys() - {"pull"},

@@ -210,7 +210,7 @@ _PORTAL = [
     ),
     *(
         get("jo@acme", f"/portal/{{acme}}/{path}")
-        for path in ("", "settings/", "secret/", "recover/", "replay/", "missed/")
+        for path in ("", "settings/", "versions/", "secret/", "recover/", "replay/", "missed/")
     ),
     *(get("jo@small", f"/portal/{path}", follows=True) for path in ("deliveries/", "{small}/missed/")),
     get("jo@acme", "/portal/tests/{test_attempt}/"),

@@ -102,6 +102,9 @@ def test_converter_keeps_a_pinned_endpoint_on_its_version(order_paid, run_exampl
     example.copy_opt_ins({"order.paid:email": "order.paid:contact"})
     emit_for("pinned", data=data)
     assert deliver() == [("order.paid", converted)]
+    run_example("howto/event-types.md", "def switch_to_new_payload").switch_to_new_payload(pinned)
+    emit_for("pinned", data=data)
+    assert deliver() == [("order.paid", data)]
 
 
 def test_opt_ins_are_copied_while_another_personal_field_is_added(order_paid, run_example, deliver):

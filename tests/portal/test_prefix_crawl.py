@@ -45,8 +45,11 @@ def _project(settings, monkeypatch, receiver):
         "PULL_ENDPOINTS": True,
         "SOURCE_ADDRESSES": ["203.0.113.7"],
         "API_RATE_LIMITS": {},
+        "PAYLOAD_CONVERTER": "tests.support.renamed_fields.convert",
     }
-    event_types.event_type("order.paid", example={"n": 1})
+    event_types.event_type(
+        "order.paid", example={"n": 1}, version=2, previous_schemas={1: {"type": "object"}}
+    )
     # Each list has a second page.
     monkeypatch.setattr("webhooks_app.portal.webhooks.PAGE_SIZE", 2)
     monkeypatch.setattr("webhooks_app.portal.deliveries.PAGE_SIZE", 1)
@@ -181,7 +184,7 @@ def test_nothing_leaves_its_organization(client, receiver, monkeypatch):
     visited = manager.list_routes("get") | manager.list_routes("post")
     assert visited == {pattern.name for pattern in urlpatterns} - {"enter"}
     posted = {"add", "settings", "secret", "consumer", "recover", "replay", "resend", "example", "act"}
-    posted |= {"backfill", "backfill_progress"}
+    posted |= {"backfill", "backfill_progress", "versions"}
     assert posted | {"deliveries", "webhook", "recovery", "expire_secret"} == manager.list_routes("post")
     assert any("page=2" in url for _, url, _, _ in manager.requests)
     assert Endpoint.objects.filter(tenant_id="t-alpha", url__endswith="/alpha/new").exists()

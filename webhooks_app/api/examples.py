@@ -70,6 +70,8 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     **{name: [] for name in ("fields", "acknowledged_fields", "public_keys", "personal")},
     **{f"Webhook{suffix}.warnings": [] for suffix in ("Created", "Rotated", "Updated", "WithToken")},
     "event_versions": {"order.paid": 2},
+    "EventType.version": 2,
+    "EventType.versions": [1, 2],
     "EventType.title": "An order was paid",
     "PortalLink.link": "https://www.example.com/webhooks/portal/enter/TOKEN/",
     "VerificationKey.signing": ["v2a"],

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from ..core.events.field_names import is_covered
 from ..core.events.payload import HASH, Rules, apply_rules
+from ..core.events.versions import list_available_versions
 from ..core.json.strict_json import encode_unchecked
 from ..core.schemas.examples import build_example, is_expandable
 from ..core.schemas.formats import intersect_formats, remove_unsatisfied_formats
@@ -74,6 +75,11 @@ class PublishedType(EventType):
             )
             for version, schema in sorted(self.previous_schemas.items())
         }
+
+    @property
+    def available_versions(self) -> list[int]:
+        """The versions that an endpoint's owner can choose, oldest first."""
+        return list_available_versions(self.version, self.previous_schemas, has_converter=self.has_converter)
 
     def is_dropped(self, path: str) -> bool:
         """Return whether REDACT keeps a field from every endpoint."""

@@ -15,6 +15,7 @@ from ..core.matching.debounce import read_debounce
 from ..core.pull import NOT_POLLED, PULL
 from ..core.retries.breaker import BreakerSnapshot
 from ..core.retries.health import FailureStreak
+from ..event_types import list_versioned_types
 from .tolerant_json import TolerantJsonModel
 
 
@@ -221,6 +222,15 @@ class Endpoint(TolerantJsonModel):
         """The payload versions that the endpoint is pinned to, or None if it follows the current ones."""
         entry = self.formats[0] if self.formats else {}
         return read_pinned_versions(entry)
+
+    @property
+    def event_versions(self) -> dict[str, int]:
+        """The version of new events, for each subscribed type that has several."""
+        pinned = self.pinned_versions
+        return {
+            definition.name: definition.get_sent_version(pinned)
+            for definition in list_versioned_types(self.events)
+        }
 
     @property
     def payload_mode(self) -> str:

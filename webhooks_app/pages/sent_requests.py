@@ -7,8 +7,10 @@ settings and the attempt's request summary, which records details such as the me
 import hashlib
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from itertools import product
 from typing import Any, Final
 
 from django.utils import timezone
@@ -41,6 +43,7 @@ from ..destinations.base import Message, run_steps
 from ..destinations.config import EndpointConfig, load_config
 from ..destinations.kinds import is_signed
 from ..destinations.lookups import CredentialError
+from ..destinations.published_types import publish_event_type
 from ..destinations.references import resolve_config
 from ..event_types import get_event_type
 from ..event_types.published import find_valid_example
@@ -219,15 +222,19 @@ class RequestDisplay:
         # A project can register a built-in type too, and give it an example of its own.
         name = attempt.event_type
         candidates: list[Any] = list(_BUILT_IN_TEST_DATA.get(name, ()))
+        # An attempt does not record the version that its example was sent in.
+        versions: list[int | None] = [None]
         if registered_type := get_event_type(name):
+            if registered_type.version > 1:
+                versions += publish_event_type(registered_type).available_versions
             example = registered_type.example or {}
             candidates.append(example)
             if (valid_example := find_valid_example(registered_type)) not in (None, example):
                 candidates.append(valid_example)
-        try:
-            contents = [render_test_content(self._config, attempt, data) for data in candidates]
-        except ExtensionError, ValueError:
-            return None
+        contents = []
+        for version, data in product(versions, candidates):
+            with suppress(ValueError):  # This includes ExtensionError.
+                contents.append(render_test_content(self._config, attempt, data, version))
         return max(contents, key=lambda content: _has_digest(content, attempt), default=None)
 
     def _rebuild_array(self, actor: Actor, attempt: Attempt) -> Content | None:

@@ -23,7 +23,7 @@ from ..core.states import AttemptResult
 from ..core.text.untrusted import escape_unprintable
 from ..destinations.kinds import is_signed
 from ..destinations.policy import get_endpoint_policy
-from ..event_types import match_event_types, matches_only_retired
+from ..event_types import list_versioned_types, matches_only_retired
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
 from ..ops.health import EndpointStatus
@@ -279,8 +279,7 @@ def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
             version=definition.get_sent_version(pinned),
             newest=definition.version,
         )
-        for definition in match_event_types(endpoint.events)
-        if definition.version > 1
+        for definition in list_versioned_types(endpoint.events)
     ]
     if versions:
         summary[gettext("Event versions")] = "; ".join(versions)

@@ -11,6 +11,7 @@ from . import (
     onboarding,
     recovery,
     replay,
+    versions,
     webhooks,
 )
 
@@ -35,6 +36,7 @@ urlpatterns = [
     route("backfills/<str:id>/", backfill.progress, name="backfill_progress"),
     route("<str:id>/", webhooks.detail, name="webhook"),
     route("<str:id>/settings/", webhooks.settings, name="settings"),
+    route("<str:id>/versions/", versions.show_versions, name="versions"),
     route("<str:id>/secret/", onboarding.rotate_endpoint_secret, name="secret"),
     route("<str:id>/secret/expire/", onboarding.expire_old_secret, name="expire_secret"),
     route("<str:id>/consumer/", consumer.show_consumer, name="consumer"),

@@ -7,9 +7,8 @@ from django.db import transaction
 
 from ... import conf
 from ...core.chat.urls import detect_chat_format
-from ...core.events.versions import add_type_version
 from ...core.extensions import ExtensionError
-from ...core.formats import Content, Event
+from ...core.formats import Content
 from ...core.formats.chat import CHAT_FORMATS
 from ...core.pull import QUEUED
 from ...core.retries.decide import is_render_error
@@ -19,8 +18,8 @@ from ...db.tenancy import check_not_suspended
 from ...destinations import batches
 from ...destinations.base import Message, SentRequest
 from ...destinations.config import EndpointConfig, load_configs
-from ...destinations.payload import get_pinned_version, render_content
-from ...event_types import EventType, add_schema_version, get_event_type
+from ...destinations.payload import render_content
+from ...event_types import EventType, get_event_type
 from ...event_types.published import find_valid_example
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
 from ...models import Attempt, Delivery, Endpoint, EndpointState
@@ -34,11 +33,13 @@ from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import check_quota, limit_slow_operation
 from ..access.visible import get_delivery, get_endpoint, not_found, require_event_type_permissions
-from ..endpoints import url_verification
+from ..endpoints import url_verification, versions
 from ..endpoints.change import check_enabled
+from ..endpoints.fields import ErrorCollector
 from ..endpoints.update import confirm_url, update_endpoint
 from .cancel import build_in_flight_error
 from .eligible import EligibleEvents, get_partner_id, is_payload_removed
+from .examples import build_test_event, select_version
 from .pull import queue_test_event
 
 # Each tenant or partner has a wait budget, which limits how long its API requests can wait for receivers (see
@@ -171,6 +172,7 @@ def send_test(
     endpoint: Endpoint,
     *,
     event_type: str | None = None,
+    version: int | None = None,
     forged: bool = False,
     is_realistic: bool = False,
 ) -> Attempt:
@@ -191,6 +193,8 @@ def send_test(
 
     Args:
         event_type: A registered event type whose example is sent instead.
+        version: The version in which to send the example. If the endpoint receives another version, the
+            result does not count as its latest test.
         forged: Sign with keys that the receiver does not know, to check that the receiver rejects the
             request. A 2xx response to such a request does not count as a successful test.
         is_realistic: Send `REALISTIC_TEST_DATA` to an HTTP receiver, unless the test can enable the endpoint.
@@ -198,7 +202,8 @@ def send_test(
     Raises:
         Conflict: The tenant or partner is suspended (`tenant_suspended`), or the process runs under gevent or
             eventlet (`unsupported_server`).
-        InvalidRequest: `event_type` is not registered, or has no example that matches its schema.
+        InvalidRequest: `event_type` is not registered, has no example that matches its schema, or is not
+            available in `version`.
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay`, or `webhooks:manage` if the test could enable the
             endpoint.
@@ -209,9 +214,7 @@ def send_test(
     current = get_endpoint(actor, endpoint.public_id)
     if is_unverified := url_verification.is_unverified(current.state):
         require(actor, WEBHOOKS_MANAGE)
-    registered_type = get_event_type(event_type) if event_type is not None else None
-    if event_type is not None and registered_type is None:
-        raise InvalidRequest([("event_type", "is not a registered event type")])
+    registered_type = _get_tested_type(event_type, version)
     check_not_suspended(current)
     config = load_configs(conf.current().DATABASE, [current.pk]).get(current.pk)
     if config is None:
@@ -248,7 +251,7 @@ def send_test(
     )
     if challenge or standard_challenge:
         type_and_data = url_verification.EVENT_TYPE, {"challenge": challenge or standard_challenge}
-    config, message = _prepare_test(config, attempt, type_and_data)
+    config, message = _prepare_test(config, attempt, type_and_data, version)
     check_quota(actor)
     with limit_slow_operation(actor, RESERVED_SECONDS):
         max_stored_bytes = config.policy.reply_bytes
@@ -275,7 +278,7 @@ def send_test(
             ),
         )
     _populate_attempt(attempt, config, sent)
-    _record_test(actor, attempt, config.url)
+    _record_test(actor, attempt, config.url, version)
     if not attempt.error and not forged and not skips_verification:
         if handshake is not None and handshake.rate_limit and current.rate_limit is None:
             update_endpoint(actor, current, {"rate_limit": handshake.rate_limit})
@@ -283,12 +286,36 @@ def send_test(
     return attempt
 
 
-def _record_test(actor: Actor, attempt: Attempt, url: str) -> None:
+def _get_tested_type(name: str | None, version: int | None) -> EventType | None:
+    """Return the type whose example a test sends, or None for the default test event."""
+    if name is None:
+        if version is not None:
+            raise InvalidRequest([("version", "requires event_type")])
+        return None
+    definition = get_event_type(name)
+    if definition is None:
+        raise InvalidRequest([("event_type", "is not a registered event type")])
+    if version is not None:
+        errors = ErrorCollector()
+        errors.check(versions.check_version, "version", definition, version)
+        errors.raise_if_any()
+    return definition
+
+
+def _is_trial(attempt: Attempt, version: int | None) -> bool:
+    """Return whether a test has sent another version of its type than the endpoint receives."""
+    definition = get_event_type(attempt.event_type)
+    in_use = definition and definition.get_sent_version(attempt.endpoint.pinned_versions)
+    return version not in (None, in_use)
+
+
+def _record_test(actor: Actor, attempt: Attempt, url: str, version: int | None) -> None:
     """Store a test's attempt. Its result counts only if the endpoint still has this URL."""
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         attempt.save(using=alias, force_insert=True)
-        if attempt.trigger != Attempt.Trigger.FORGED and not _is_unrendered(attempt):
+        is_forged = attempt.trigger == Attempt.Trigger.FORGED
+        if not (is_forged or _is_unrendered(attempt) or _is_trial(attempt, version)):
             state = EndpointState.objects.filter(pk=attempt.endpoint_id, endpoint__url=url)
             if attempt.error:
                 state.update(test_failed_at=attempt.created_at)
@@ -334,31 +361,25 @@ def _queue_test(actor: Actor, attempt: Attempt, *, is_default: bool) -> Attempt:
     return attempt
 
 
-def render_test_content(config: EndpointConfig, attempt: Attempt, data: Any) -> Content:
+def render_test_content(
+    config: EndpointConfig, attempt: Attempt, data: Any, version: int | None = None
+) -> Content:
     """Render a test's event. It is not stored, so pages also call this to show it. Raises ExtensionError."""
     event_type = attempt.event_type
-    endpoint = attempt.endpoint
     now = attempt.created_at
-    body = build_operational_body(attempt.event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
-    attributes = add_schema_version(event_type)
-    event = Event(add_type_version(body, attributes), environment=endpoint.environment, attributes=attributes)
-    options = config.format_options_at(now.timestamp())
-    if data == {} and (version := get_pinned_version(event_type, event, options)):
-        # A type without an example has nothing to convert, so its event starts in the endpoint's version.
-        event = event.with_api_version(version.api)
-        if version.schema != (event.type_version or 1):
-            event = event.with_type_version(version.schema)
+    options = select_version(config.format_options_at(now.timestamp()), event_type, version)
+    event = build_test_event(attempt.endpoint, options, event_type, data, event_id=attempt.event_id, at=now)
     return render_content(event_type, event, options, {})
 
 
 def _prepare_test(
-    config: EndpointConfig, attempt: Attempt, type_and_data: tuple[str, Any]
+    config: EndpointConfig, attempt: Attempt, type_and_data: tuple[str, Any], version: int | None
 ) -> tuple[EndpointConfig, Message]:
     """Give the attempt its event, which is not stored in the outbox. Return the configuration and message."""
     attempt.event_id = new_id("evt")
     attempt.event_type, data = type_and_data
     try:
-        content = render_test_content(config, attempt, data)
+        content = render_test_content(config, attempt, data, version)
     except ExtensionError as error:
         config = replace(config, error_code=error.result.error)
         content = Content(b"")

@@ -19,7 +19,7 @@ from ...core.retries.policies import Policy
 from ...core.text import cells
 from ...destinations.kinds import HTTPS, get_destination_type, uses_key_file
 from ...models import Endpoint
-from . import fields, formats
+from . import fields, formats, versions
 from .authentication import clean_authentication, normalize_key_file
 from .chat import choose_chat_format
 from .fields import ErrorCollector
@@ -144,6 +144,7 @@ FIELDS: Final[Mapping[str, Field]] = {
     "receipts": Field(parse=cells.parse_boolean, clean=fields.clean_receipts, default=False),
     "format": Field(parse=cells.parse_text, clean=formats.clean_format, derive=_derive_format),
     "api_version": Field(parse=cells.parse_text, clean=formats.clean_api_version),
+    "event_versions": Field(parse=cells.parse_json, clean=versions.clean_event_versions),
     "source": Field(parse=cells.parse_text, clean=formats.clean_source),
     "payload_mode": Field(
         parse=cells.parse_lowercase, clean=formats.clean_payload_mode, default=formats.THIN
@@ -211,6 +212,7 @@ def clean_fields(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> 
         elif name in values and field.clean_for:
             cleaned[name] = errors.check(field.clean_for, endpoint, values[name])
     errors.check(formats.check_api_version, cleaned, endpoint)
+    _select_version_changes(cleaned, endpoint, errors)
     if cleaned.keys() & {"policy", "policy_overrides"}:
         policy = (
             cleaned["policy"] if "policy" in cleaned else errors.check(fields.clean_policy, endpoint.policy)
@@ -228,6 +230,14 @@ def clean_fields(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> 
     if cleaned.keys() & {"min_in_flight", "max_in_flight"}:
         _check_min_in_flight(cleaned, endpoint, errors)
     return cleaned
+
+
+def _select_version_changes(cleaned: dict[str, Any], endpoint: Endpoint, errors: ErrorCollector) -> None:
+    """Keep only the `event_versions` that change something, and remove the field if there are none."""
+    chosen = cleaned.pop(versions.FIELD, None) or {}
+    api_version = cleaned.get("api_version", endpoint.api_version)
+    if changes := errors.check(versions.select_changes, chosen, api_version, endpoint):
+        cleaned[versions.FIELD] = changes
 
 
 def _check_min_in_flight(cleaned: Values, endpoint: Endpoint, errors: ErrorCollector) -> None:

@@ -23,7 +23,7 @@ MAX_WARNINGS: Final = 5
 _MAX_WARNINGS_WITH_DUPLICATES: Final = 50
 # The warnings depend on these fields of an endpoint.
 RELEVANT_FIELDS: Final = frozenset(
-    {"filter", "events", "payload_mode", "fields", "acknowledged_fields", "api_version"}
+    {"filter", "events", "payload_mode", "fields", "acknowledged_fields", "api_version", "event_versions"}
 )
 
 

@@ -13,16 +13,21 @@ unless only single types are pinned.
 """
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
+from django.db.models import Min
+
 from ... import conf
-from ...core.events.versions import BULK_PIN, PINNED_TYPES, PinnedVersions
+from ...core.events.versions import BULK_PIN, PINNED_TYPES, PinnedVersions, pin_history
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
+from ...core.states import FAILED_STATES
 from ...core.validation import InvalidValue, check_choice
 from ...destinations.extensions import get_formats
-from ...event_types import get_schema_versions, list_protected_types, match_event_types
-from ...models import Endpoint
+from ...event_types import get_event_type, get_schema_versions, list_protected_types, match_event_types
+from ...models import Delivery, Endpoint
+from ..deliveries.cancel import select_pending
 
 THIN, FAT, SNAPSHOT = PAYLOAD_MODES = ("thin", "fat", "snapshot")
 LATEST = "latest"
@@ -37,6 +42,8 @@ MAX_FORMAT_HISTORY = 10
 MAX_LISTED_FIELDS = 20
 # The fields that are stored in the format history instead of in columns of their own.
 _HISTORY_FIELDS = ("format", "api_version", "source", "payload_mode", "fields", "acknowledged_fields")
+# An entry of the format history applies to the deliveries that were created strictly after its start.
+_START_MARGIN_SECONDS = 0.001
 
 
 def clean_format(value: object) -> str:
@@ -64,7 +71,7 @@ def clean_api_version(value: object) -> str | None:
 def check_api_version(columns: Mapping[str, Any], endpoint: Endpoint) -> None:
     """Raise InvalidValue unless `api_version` is None, `latest`, API_VERSION or the endpoint's own version.
 
-    The schema versions that belong to any other API version are not known. `pins.py` chooses those by type.
+    The schema versions that belong to any other API version are not known. `event_versions` names them.
     """
     value = columns.get("api_version")
     version = conf.current().API_VERSION
@@ -200,8 +207,17 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
     earlier entries. The oldest retained entry also applies to all deliveries before it.
     """
     result = dict(columns)
-    if not result.keys() & set(_HISTORY_FIELDS):
-        return result
+    versions = result.pop("event_versions", {})
+    if result.keys() & set(_HISTORY_FIELDS):
+        result = _add_entry(result, endpoint, since=since)
+    for event_type, version in versions.items():
+        history = result.get("formats") or endpoint.formats
+        result["formats"] = add_pin(history, endpoint, event_type, version, now=since)
+    return result
+
+
+def _add_entry(columns: Mapping[str, Any], endpoint: Endpoint, *, since: float) -> dict[str, Any]:
+    result = dict(columns)
     new_entry: dict[str, Any] = {"since": since} | {
         name: result.pop(name, getattr(endpoint, name)) for name in _HISTORY_FIELDS
     }
@@ -219,6 +235,46 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
         earlier_entries = endpoint.formats or ([default_entry] if since else [])
         result["formats"] = trim_history([new_entry, *earlier_entries])
     return result
+
+
+def add_pin(
+    history: Sequence[dict[str, Any]] | None,
+    endpoint: Endpoint,
+    event_type: str,
+    version: int,
+    *,
+    now: float,
+    is_bulk: bool = False,
+    only: bool = True,
+) -> list[dict[str, Any]]:
+    """Return an endpoint's new history, in which a type is pinned to a version. `now` is a Unix time."""
+    definition = get_event_type(event_type)
+    since = now
+    if endpoint.pk and definition and version < definition.get_sent_version(endpoint.pinned_versions):
+        # A receiver that needs an earlier version would reject its retries and recovered deliveries again.
+        since = _find_backlog_start(endpoint, event_type) or now
+    entries = pin_history(
+        history or [build_default_entry()],
+        event_type,
+        version,
+        since=since,
+        default=get_current_versions(),
+        is_bulk=is_bulk,
+        only=only,
+    )
+    return trim_history(entries)
+
+
+def _find_backlog_start(endpoint: Endpoint, event_type: str) -> float | None:
+    """Return a Unix time just before the endpoint's oldest pending or failed delivery of a type, if any."""
+    failed = Delivery.objects.filter(endpoint_id=endpoint.pk, state__in=FAILED_STATES)
+    # Each query has its own partial index.
+    starts: list[datetime | None] = [
+        rows.filter(event__type=event_type).aggregate(oldest=Min("created_at"))["oldest"]
+        for rows in (select_pending(endpoint.pk), failed)
+    ]
+    oldest = min(filter(None, starts), default=None)
+    return None if oldest is None else oldest.timestamp() - _START_MARGIN_SECONDS
 
 
 def build_default_entry() -> dict[str, Any]:

@@ -240,6 +240,11 @@ class EventType(serializers.Serializer):
     version = serializers.IntegerField(
         help_text="The schema version. It increases with each breaking change."
     )
+    versions = serializers.ListField(
+        source="available_versions",
+        child=serializers.IntegerField(),
+        help_text="The versions that a webhook can choose in `event_versions`, oldest first.",
+    )
     schema = AnyField(source="sent_schema", help_text="The JSON Schema of `data`, if there is one.")
     personal = serializers.ListField(
         source="current_personal",

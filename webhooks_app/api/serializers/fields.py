@@ -79,6 +79,11 @@ class StringMap(Object):
     """A JSON object with string values. The action that receives it validates its size and values."""
 
 
+@extend_schema_field({"type": "object", "additionalProperties": {"type": "integer"}})
+class IntegerMap(Object):
+    """A JSON object with integer values. The action that receives it validates its keys and values."""
+
+
 class Text(serializers.CharField):
     """A string without NUL or lone surrogates, trimmed unless `trim_whitespace` is False.
 

@@ -20,7 +20,6 @@ from ...actions.endpoints.keys import get_current_schemes
 from ...core.http.queries import mask_query
 from ...core.json.stored_json import read_object
 from ...destinations.extensions import get_formats, get_schemes
-from ...event_types import match_event_types
 from ...models import Endpoint, EndpointSecret, EndpointState
 from .authentication import AuthenticationShown
 from .choices import ConfiguredChoice
@@ -106,8 +105,9 @@ class Webhook(serializers.Serializer):
     signing = serializers.SerializerMethodField(help_text="The signature schemes, the newest first.")
     format = ConfiguredChoice(get_formats)
     api_version = serializers.CharField(allow_null=True, help_text="The pinned API version, or null.")
-    event_versions = serializers.SerializerMethodField(
-        help_text="The version in which the webhook receives each subscribed event type that has several."
+    event_versions = serializers.DictField(
+        child=serializers.IntegerField(),
+        help_text="The version in which the webhook receives each subscribed event type that has several.",
     )
     source = TextOrNull(
         help_text="The `source` attribute of the CloudEvents that are sent. Null for other formats."
@@ -163,15 +163,6 @@ class Webhook(serializers.Serializer):
     def get_signing(self, endpoint: Endpoint) -> list[str]:
         """Return the signature schemes of the current keys, excluding keys that a rotation has replaced."""
         return list(get_current_schemes(endpoint.secrets.all()))
-
-    def get_event_versions(self, endpoint: Endpoint) -> dict[str, int]:
-        """Return the version of new events, by type."""
-        pinned = endpoint.pinned_versions
-        return {
-            definition.name: definition.get_sent_version(pinned)
-            for definition in match_event_types(endpoint.events)
-            if definition.version > 1
-        }
 
     def get_metadata(self, endpoint: Endpoint) -> dict[str, str]:
         """Return the metadata, which is stored as null if it is empty."""

@@ -22,6 +22,7 @@ from ...core.matching.subscriptions import EVENT_PATTERN, EVENT_TYPE, MAX_PATTER
 from ...core.retries.overrides import MAX_IN_FLIGHT
 from ...core.signing.keys import TextSecret
 from ...destinations.extensions import get_formats, get_schemes
+from ...event_types import MAX_VERSION
 from ...models import Endpoint
 from .authentication import MAX_URL_LENGTH, Authentication
 from .channels import build_channels_field
@@ -31,6 +32,7 @@ from .fields import (
     Boolean,
     Choice,
     Integer,
+    IntegerMap,
     Number,
     Object,
     PageQuery,
@@ -218,6 +220,11 @@ class WebhookInput(StrictSerializer):
         "With null, the webhook always receives the newest versions. Setting "
         "`payload_mode` to `snapshot` pins the webhook automatically.",
     )
+    event_versions = IntegerMap(
+        help_text='The version to receive of each event type, such as `{"order.paid": 1}`. Choose from the '
+        "type's `versions` in `GET v1/event-types`. Other types keep their versions. This field takes "
+        "precedence over `api_version`.",
+    )
     source = Text(
         max_length=500,
         pattern=SOURCE.pattern,
@@ -373,6 +380,12 @@ class TestWebhook(StrictSerializer):
         max_length=MAX_PATTERN_LENGTH,
         pattern=EVENT_TYPE.pattern,
         help_text="Sends the example of this registered event type. Default: a `webhook.test` event.",
+    )
+    version = Integer(
+        min_value=1,
+        max_value=MAX_VERSION,
+        help_text="Sends the example in this version of `event_type`, without changing the webhook. Default: "
+        "the version that the webhook receives.",
     )
     forged = Boolean(help_text="Signs the test with an invalid key, to check that the receiver rejects it.")
 

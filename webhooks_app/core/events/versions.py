@@ -4,8 +4,9 @@ A pinned endpoint keeps receiving these versions after the project publishes new
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 # The stored event attribute that holds the version of the type's schema at the time of `emit()`.
@@ -43,6 +44,14 @@ def set_type_version(envelope: bytes, version: int) -> bytes:
     if not next_key:  # A damaged body must fail only its own event, when it is rendered.
         return envelope
     return b'%b,"type_version":%d%b%b' % (head.partition(b',"type_version":')[0], version, next_key, rest)
+
+
+def list_available_versions(current: int, previous: Iterable[int], *, has_converter: bool) -> list[int]:
+    """Return the versions of a type that customers can choose, oldest first.
+
+    `previous` has the earlier versions whose schemas are registered. A converter may not know any other.
+    """
+    return [*sorted(previous), current] if has_converter else [current]
 
 
 def is_downgrade(source: PayloadVersion, target: PayloadVersion, current_api: str) -> bool:
@@ -113,6 +122,20 @@ def is_pinned_in_bulk(entry: Mapping[str, Any], event_type: str) -> bool:
     return bool(types.get(event_type) if isinstance(types, dict) else entry.get(BULK_PIN))
 
 
+def pin_type(
+    pinned: PinnedVersions | None, event_type: str, version: int, default: PinnedVersions
+) -> PinnedVersions:
+    """Return a pin that also covers a version of a type. `default` has the versions of what is not pinned."""
+    pinned = pinned or replace(default, types=frozenset())
+    complete = pinned.complete(default)
+    versions = {**dict(complete.schemas), event_type: version}
+    return PinnedVersions(
+        complete.api,
+        frozenset(pair for pair in versions.items() if pair[1] > 1),
+        None if pinned.types is None else pinned.types | {event_type},
+    )
+
+
 def pin_history(
     history: Sequence[dict[str, Any]],
     event_type: str,
@@ -130,12 +153,9 @@ def pin_history(
     """
 
     def pin(entry: Mapping[str, Any]) -> dict[str, Any]:
-        pinned = read_pinned_versions(entry) or replace(default, types=frozenset())
-        complete = pinned.complete(default)
-        versions = {**dict(complete.schemas), event_type: version}
-        schemas = {name: number for name, number in versions.items() if number > 1}
+        pinned = pin_type(read_pinned_versions(entry), event_type, version, default)
         types = {name: is_pinned_in_bulk(entry, name) for name in pinned.types or ()} | {event_type: is_bulk}
-        result = {**entry, "api_version": complete.api, "schema_versions": schemas}
+        result = {**entry, "api_version": pinned.api, "schema_versions": dict(sorted(pinned.schemas))}
         result[BULK_PIN] = all(types.values())
         result.pop(PINNED_TYPES, None)
         if only and pinned.types is not None:
@@ -144,4 +164,6 @@ def pin_history(
 
     later = [entry for entry in history[:-1] if entry["since"] >= since]
     earlier = history[len(later) :]
-    return [*map(pin, later), pin(earlier[0]) | {"since": since}, *earlier]
+    entries = [*map(pin, later), pin(earlier[0]) | {"since": since}, *earlier]
+    # Of the entries that start at the same time, only the newest ever applies.
+    return [next(group) for _, group in groupby(entries, key=lambda entry: entry["since"])]

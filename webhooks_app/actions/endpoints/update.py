@@ -25,7 +25,7 @@ from ..access.visible import find_forbidden_pending_types, require_event_access
 from ..deliveries.cancel import select_pending
 from ..jobs.retry_now import make_retries_due
 from ..jobs.unsubscribe import Cancellation, apply_narrowing
-from . import advice, authentication, chat
+from . import advice, authentication, chat, versions
 from .batches import check_batch
 from .change import (
     CLOSED_BREAKER,
@@ -242,6 +242,7 @@ def update_endpoint(
             make_retries_due(actor, current)
     chat.mask_attempt_urls(current, previous.url)
     warnings = advice.collect_update_warnings(current, changes)
+    warnings += versions.get_request_warnings(changes, current, previous)
     return UpdateResult(current, [*warnings, *advice.get_override_warnings(previous, current)], cancellation)
 
 
@@ -298,6 +299,7 @@ def _select_changed(endpoint: Endpoint, columns: Mapping[str, Any]) -> dict[str,
         for name, value in columns.items()
         if value != getattr(endpoint, name)
         or name in endpoint.malformed_fields
+        or name == versions.FIELD  # It has only changes, which can undo those of `api_version`.
         or (name == "filter" and format_filter(value) != format_filter(endpoint.filter))
     }
 

@@ -114,7 +114,7 @@ CASES = [
     (VALID, {"api_version": "latest"}),
     (INVALID, {"api_version": "1999-01-01"}),
     (VALID, {"event_versions": {"order.paid": 1}}),
-    (INVALID, {"event_versions": {"order.paid": 2}}),
+    (INVALID, {"event_versions": {"order.paid": 3}}),
     (VALID, {"source": " /orders", "format": "cloudevents"}),
     (INVALID, {"source": "two words"}),
     (VALID, {"payload_mode": "snapshot", "fields": ["total"]}),
@@ -295,8 +295,9 @@ def callers(settings: Any, caplog: Any, tmp_path: Any) -> Callers:
         "ACTOR_RESOLVER": f"{__name__}.resolve_actor",
         "QUEUE": "poll",
         "POLICY_BOUNDS": {},
+        "PAYLOAD_CONVERTER": "tests.support.renamed_fields.convert",
     }
-    event_type("order.paid")
+    event_type("order.paid", version=2, previous_schemas={1: {"type": "object"}})
     event_type("user.created", personal=["email"])
     browser = Client()
     browser.force_login(User.objects.create(username="admin", is_staff=True, is_superuser=True))

@@ -8,7 +8,7 @@ from ._concurrently import AddField, AddIndex
 class Migration(migrations.Migration):
     atomic = False
 
-    dependencies = [("webhooks_app", "0077_event_context")]
+    dependencies = [("webhooks_app", "0075_event_context")]
 
     operations = [
         AddField(model_name="inboundevent", name="lock_key", field=models.BigIntegerField(null=True)),

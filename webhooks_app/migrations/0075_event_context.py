@@ -8,7 +8,7 @@ from ._concurrently import AddField
 class Migration(migrations.Migration):
     atomic = False
 
-    dependencies = [("webhooks_app", "0073_backfills")]
+    dependencies = [("webhooks_app", "0074_unsubscribing")]
 
     operations = [
         AddField(model_name="outboxentry", name="context", field=models.TextField(null=True)),

@@ -2,18 +2,21 @@
 
 import re
 import threading
+from functools import partial
 from typing import Any
 
 import psycopg
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import connections
+from django.utils import timezone
 
 from tests.migrations.rows import insert
 from tests.support.databases import ALIAS, APP, SQUASHED, Database, migrations
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app.migrations._rollback import DISCARD_VARIABLE, LAST_RELEASED_MIGRATION, PREVIOUS_RELEASE
+from webhooks_app.models import Endpoint, EndpointSecret
 
 from .statements import collected
 
@@ -58,6 +61,24 @@ def test_deeper_rollback_stops_before_it_changes_anything(
     monkeypatch.setenv(DISCARD_VARIABLE, "1")
     call_command("migrate", APP, target, database=ALIAS, verbosity=0, **options)
     assert sqlite.list_applied() < applied
+
+
+def test_rollback_names_the_endpoints_that_would_get_nothing(sqlite: Database, monkeypatch):
+    monkeypatch.delenv(DISCARD_VARIABLE)
+    sqlite.migrate()
+    create = partial(
+        Endpoint.objects.using(ALIAS).create, created_at=timezone.now(), updated_at=timezone.now()
+    )
+    signed = create(public_id="whk_key")
+    create(public_id="whk_data", filter={"data.context": 1})
+    filtered = create(public_id="whk_filter", filter={"$not": {"context.actor": "me"}})
+    keys = EndpointSecret.objects.using(ALIAS)
+    keys.create(endpoint_id=signed.pk, version=1, scheme="v2a", created_at=timezone.now())
+    with pytest.raises(CommandError, match=r"such as whk_filter, whk_key\. Nothing"):
+        call_command("migrate", APP, LAST_RELEASED_MIGRATION, database=ALIAS, verbosity=0)
+    Endpoint.objects.using(ALIAS).filter(pk=filtered.pk).update(deleted_at=timezone.now())
+    keys.update(scheme="v1a")
+    call_command("migrate", APP, LAST_RELEASED_MIGRATION, database=ALIAS, verbosity=0)
 
 
 def test_other_apps_can_be_rolled_back(sqlite: Database, monkeypatch: pytest.MonkeyPatch):

@@ -53,11 +53,16 @@ class Group(NamedTuple):
 Node = Condition | Group
 
 
+def list_paths(node: Node) -> set[Path]:
+    """Return the fields of an event that a filter tests."""
+    if isinstance(node, Group):
+        return {path for child in node.children for path in list_paths(child)}
+    return {node.path}
+
+
 def list_data_paths(node: Node) -> set[str]:
     """Return the dotted paths in an event's data that a filter tests."""
-    if isinstance(node, Group):
-        return {path for child in node.children for path in list_data_paths(child)}
-    return {".".join(node.path[1:])} if node.path[0] == "data" else set()
+    return {".".join(path[1:]) for path in list_paths(node) if path[0] == "data"}
 
 
 def clean_filter(value: object) -> dict[str, Any] | None:

@@ -207,7 +207,9 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
     try:
         with open_cursor(outbox_alias) as tx:
             tx.execute(_READ_OUTBOX_BODIES, {"ids": [row.outbox_id for row in rows]})
-            stored = {(key, event_id): (bytes(body), *rest) for key, event_id, body, *rest in tx.fetchall()}
+            stored: dict[tuple[int, str], Any] = {
+                (key, event_id): (bytes(body), *rest) for key, event_id, body, *rest in tx.fetchall()
+            }
         # A former primary lacks the events that another worker has fanned out from the new one.
         found = [row for row in rows if (row.outbox_id, row.public_id) in stored]
         if len(found) < len(rows) and is_read_only(outbox_alias):

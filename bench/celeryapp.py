@@ -2,6 +2,7 @@
 
 import hmac
 import os
+import time
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -54,11 +55,22 @@ def register_handler() -> None:
     webhook_handler("stripe", "invoice.paid")(_handle_payment)
 
 
+def register_isolated_handlers() -> None:
+    """Register a handler with a lock, a slow one, and one for another provider."""
+    from webhooks_app.inbound import webhook_handler
+
+    webhook_handler("stripe", "invoice.locked", lock=lambda webhook: webhook.id)(_handle_payment)
+    webhook_handler("stripe", "invoice.slow")(lambda _: time.sleep(0.5))
+    webhook_handler("github", "invoice.paid")(_handle_payment)
+
+
 @signals.worker_init.connect  # type: ignore[untyped-decorator]
 def prepare_for_inbound_events(**_: Any) -> None:
     """Register the handler if BENCH_INBOUND is set."""
     if os.environ.get("BENCH_INBOUND"):
         register_handler()
+    if os.environ.get("BENCH_INBOUND") == "isolated":
+        register_isolated_handlers()
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]

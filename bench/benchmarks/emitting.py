@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterator
 from statistics import median
 from typing import Any
+from uuid import uuid4
 
 from django.db import transaction
 from django.utils import timezone
@@ -48,6 +49,23 @@ def notification_overhead(run: Run) -> Iterator[Result]:
             metrics[f"{name}_poll_us"] = round(median(times["poll"]) * 1e6, 1)
             metrics[f"{name}_ratio"] = round(median(times[STANDALONE_QUEUE]) / median(times["poll"]), 2)
     yield Result("emit_notify", metrics, (at_most("single_ratio", 1.15), at_most("loop_ratio", 1.15)))
+
+
+def context_overhead(run: Run) -> Iterator[Result]:
+    """Compare an INSERT and `emit()` with and without a context whose actor is a function."""
+    from webhooks_app import event_context  # Earlier releases lack it.
+
+    def emit_in_context(number: int) -> None:
+        with event_context(actor=lambda: "user:7", request_id=uuid4()):
+            _insert_and_emit(number)
+
+    times: dict[Callable[[int], None], list[float]] = {_insert_and_emit: [], emit_in_context: []}
+    with run.stage():
+        for number in range(run.size(1_500, 400)):
+            for work, values in times.items():
+                values.append(_timed(work, number)[0])
+    ratio = median(times[emit_in_context]) / median(times[_insert_and_emit])
+    yield Result("emit_context", {"context_ratio": round(ratio, 2)}, (at_most("context_ratio", 1.15),))
 
 
 def _alternate(rounds: int) -> dict[str, Any]:

@@ -2,22 +2,26 @@
 
 import os
 from collections.abc import Callable, Iterator
+from functools import partial
+from statistics import median
 from typing import Any
 from unittest import mock
 
 from django.db import connection
 
 from bench.benchmarks import Run
-from bench.celeryapp import insert_order, register_handler
+from bench.celeryapp import insert_order, register_handler, register_isolated_handlers
 from bench.models import Order
 from bench.results import Result, at_most
 from bench.stage import Stage
 from bench.usage import cpu_seconds
 from webhooks_app.inbound.providers import InboundRequest, Provider, ProviderEvent
 from webhooks_app.inbound.store import store_request
+from webhooks_app.models import InboundEvent
 
 WARM_UP = 100
 ROUNDS = 3
+PROBES = 20
 BODY = b'{"data": "%s"}' % (b"d" * 1_000)
 
 
@@ -43,6 +47,29 @@ def compare_with_task(run: Run) -> Iterator[Result]:
     yield Result("handling", metrics, (at_most("handler_ratio", 2.5),))
 
 
+def isolation(run: Run) -> Iterator[Result]:
+    """Compare a handler with and without a lock, and time another provider's events beside a flood."""
+    count = run.size(1_000, 300)
+    register_handler()
+    register_isolated_handlers()
+    with run.stage() as stage, mock.patch.dict(os.environ, BENCH_INBOUND="isolated"):
+        stage.start_worker(processes=1)
+        _measure(stage, _send_events, WARM_UP)
+        plain_seconds = _measure(stage, _send_events, count)
+        locked_seconds = _measure(stage, partial(_send_events, event_type="invoice.locked"), count)
+        _send_events(Order.objects.count(), 5 * count, event_type="invoice.slow")
+        for _ in range(PROBES):
+            _measure(stage, partial(_send_events, provider="github"), 1)
+        probes = InboundEvent.objects.filter(provider="github").values_list("received_at", "started_at")
+        delays = [(started - received).total_seconds() * 1_000 for received, started in probes if started]
+    metrics = {
+        "lock_ratio": round(locked_seconds / plain_seconds, 2),
+        "beside_flood_p50_ms": round(median(delays)),
+        "beside_flood_max_ms": round(max(delays)),
+    }
+    yield Result("handler_isolation", metrics, (at_most("beside_flood_max_ms", 1_000),))
+
+
 def _measure(stage: Stage, send: Callable[[int, int], None], count: int) -> float:
     """Return the CPU seconds of the worker and of PostgreSQL, apart from this process's session."""
     first = Order.objects.count()
@@ -57,10 +84,12 @@ def _measure(stage: Stage, send: Callable[[int, int], None], count: int) -> floa
     return used["product"] + used["postgres"] - (cpu_seconds(own_session) - own_seconds)
 
 
-def _send_events(first: int, count: int) -> None:
+def _send_events(
+    first: int, count: int, *, provider: str = "stripe", event_type: str = "invoice.paid"
+) -> None:
     request = InboundRequest(b"", {"content-type": "application/json"}, url="/", now=0.0)
-    events = [ProviderEvent(f"evt_{number}", "invoice.paid", BODY) for number in range(first, first + count)]
-    store_request("stripe", None, Provider(verify=lambda *_: True, events=lambda _: events), request)
+    events = [ProviderEvent(f"evt_{number}", event_type, BODY) for number in range(first, first + count)]
+    store_request(provider, None, Provider(verify=lambda *_: True, events=lambda _: events), request)
 
 
 def _send_tasks(first: int, count: int) -> None:

@@ -59,6 +59,7 @@ def _prepare_calls(count: int, url: str) -> dict[str, tuple[Call, Call]]:
     key = create_api_key(
         operator("command", "bench"), scope="tenant", scope_id=TENANT, permissions=PERMISSIONS, name="bench"
     ).key
+    backlogged, _ = endpoints.create_endpoint(url, [sample.TYPE], TENANT)
     filling.commit_events([TENANT] * count)
     inline.fan_out()
     plain_queue.fill(key, count)
@@ -71,7 +72,20 @@ def _prepare_calls(count: int, url: str) -> dict[str, tuple[Call, Call]]:
     post = partial(api.post, content_type="application/json")
     count_view = partial(api.get, f"/plain/count/{order.pk}")
     body = {"url": url, "events": ["item.created"], "external_id": "crm"}
+    patch = partial(api.patch, f"/v1/webhooks/{backlogged.public_id}", content_type="application/json")
+    # A type is added and removed again, so each round checks the backlog, and cancels nothing.
+    subscriptions = ([sample.TYPE, "item.created"], [sample.TYPE])
     return {
+        "narrow_python": (
+            lambda: [endpoints.update(backlogged, events=events) for events in subscriptions][-1],
+            lambda: [plain_integrations.save("crm", str(events)) for events in subscriptions][-1],
+        ),
+        "narrow_api": (
+            lambda: [patch({"events": events}) for events in subscriptions][-1],
+            lambda: [post("/plain/save", {"number": "crm", "note": str(events)}) for events in subscriptions][
+                -1
+            ],
+        ),
         "count_python": (
             partial(endpoints.count_backfill, endpoint),
             partial(plain_integrations.count_rows, order.pk),

@@ -10,13 +10,14 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 from standardwebhooks import Webhook, WebhookAsymmetric, WebhookAsymmetricSigner
 
+from webhooks_app.core.json.numbers import ExactEncoder
 from webhooks_app.core.signing.keys import SecretError
 from webhooks_app.inbound import VerificationError, WebhookMixin, verify, views, webhook
-from webhooks_app.models import InboundEvent, ReceivedEvent
+from webhooks_app.models import InboundAccount, InboundEvent, ReceivedEvent
 
 pytestmark = pytest.mark.django_db
 
-BODY = '{"type": "order.paid"}'
+BODY = '{"type": "order.paid", "total": 10.50}'
 CHALLENGE = base64.b64encode(bytes(range(32))).decode()
 SECRET = "whsec_" + "QUJD" * 8
 OTHER_SECRET = "whsec_" + "REVG" * 8
@@ -38,10 +39,14 @@ def sign(scheme, *, is_valid=True, minutes_ago=0):
     }
 
 
+@pytest.fixture
+def keys():
+    return [OTHER_SECRET, SECRET, KEY]
+
+
 @pytest.fixture(params=["provider", "decorator", "mixin"])
-def post(request, configure):
+def post(request, configure, keys):
     """Return a function that posts headers, and returns the response and how many events were accepted."""
-    keys = [OTHER_SECRET, SECRET, KEY]
     configure(INBOUND_SECRETS={"standard": keys})
     calls = []
 
@@ -71,20 +76,21 @@ def post(request, configure):
     return post
 
 
-@pytest.mark.parametrize("minutes_ago", [0, 60])
-@pytest.mark.parametrize("scheme", LIBRARIES)
-def test_challenge_gets_a_response_and_is_no_event(post, scheme, minutes_ago):
-    response, accepted = post({**sign(scheme, minutes_ago=minutes_ago), "webhook-challenge": CHALLENGE})
+@pytest.mark.parametrize("options", [{}, {"minutes_ago": 60}, {"is_valid": False}, None], ids=str)
+@pytest.mark.parametrize(("keys", "scheme"), [([SECRET, OTHER_SECRET, KEY], "v1"), ([KEY, SECRET], "v2a")])
+def test_challenge_gets_the_response_of_the_first_key_and_is_no_event(post, scheme, options):
+    headers = {} if options is None else sign("v1", **options)
+    response, accepted = post({**headers, "webhook-challenge": CHALLENGE})
     assert (response.status_code // 100, accepted) == (2, 0)
+    assert not InboundAccount.objects.exists()
     LIBRARIES[scheme].verify_endpoint_verification_response(CHALLENGE, response["webhook-challenge-response"])
 
 
-@pytest.mark.parametrize("scheme", [*LIBRARIES, None])
-def test_challenge_without_a_valid_signature_is_rejected(post, scheme):
-    headers = sign(scheme, is_valid=False) if scheme else {}
-    response, accepted = post({**headers, "webhook-challenge": CHALLENGE})
-    assert (response.status_code, accepted) == (401, 0)
+@pytest.mark.parametrize("keys", [[SIGNER.public_key()]])
+def test_challenge_without_a_suitable_key_gets_no_value(post):
+    response, accepted = post({**sign("v2a"), "webhook-challenge": CHALLENGE})
     assert "webhook-challenge-response" not in response
+    assert accepted == 0
 
 
 @pytest.mark.parametrize(
@@ -96,6 +102,11 @@ def test_v2a(post, options, expected):
     headers = sign("v2a", **options)
     response, accepted = post({**headers, "webhook-endpoint-id": "ep_2"})
     assert (response.status_code, accepted) == expected
+
+
+def test_decorator_keeps_the_digits_of_numbers():
+    view = webhook(SECRET)(lambda request: HttpResponse(ExactEncoder().encode(request.event)))
+    assert view(RequestFactory().post("/in", BODY, "application/json", headers=sign("v1"))).text == BODY
 
 
 def test_provider_does_not_accept_get(configure):

@@ -95,7 +95,6 @@ class Handshake(NamedTuple):
 
     content: bytes
     content_type: str
-    headers: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +123,8 @@ class Provider:
     mismatch_reason: str = NO_MATCH
     # Returns whether a request only tests the connection. It gets an empty response without being verified.
     is_probe: Callable[[InboundRequest], bool] = lambda request: False
+    # Given the account's secrets, returns the headers of that response.
+    probe_headers: Callable[[Sequence[str], InboundRequest], dict[str, str]] = lambda secrets, request: {}
     # Given the secret that verified a request, returns the response if the request is a handshake, which is
     # not stored.
     handshake: Callable[[str, InboundRequest], Handshake | None] | None = None

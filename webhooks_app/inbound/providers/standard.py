@@ -4,12 +4,14 @@ The older `svix-*` header names are also accepted.
 """
 
 import base64
+from collections.abc import Sequence
+from contextlib import suppress
 
 from ...core.http.headers import CHALLENGE, CHALLENGE_RESPONSE
 from ...core.proofs.standard_keys import ChallengeKey, EndpointKey, SharedKey
 from ...core.proofs.standard_webhooks import find_signing_key
 from ...core.signing.keys import PUBLIC_PREFIX
-from .base import Handshake, InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
+from .base import InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
 
 
 def _get_header(request: InboundRequest, name: str) -> str:
@@ -33,17 +35,16 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
     content = f"{_get_header(request, 'id')}.{timestamp}.".encode() + request.body
     if not find_signing_key(content, _get_header(request, "signature"), [_parse_key(secret)], strict=True):
         return False
-    # An old challenge gets a response too. It is never stored, so repeating it has no effect.
-    if CHALLENGE not in request.headers:
-        request.check_age(timestamp)
+    request.check_age(timestamp)
     return True
 
 
-def _respond_to_challenge(secret: str, request: InboundRequest) -> Handshake | None:
-    if CHALLENGE not in request.headers:
-        return None
-    value = _parse_key(secret).respond(request.headers[CHALLENGE])
-    return Handshake(b"", "text/plain", ((CHALLENGE_RESPONSE, value),))
+def _respond_to_challenge(secrets: Sequence[str], request: InboundRequest) -> dict[str, str]:
+    """Respond with the first valid key, which is the newest. A response cannot serve as a signature."""
+    for secret in secrets:
+        with suppress(ValueError):
+            return {CHALLENGE_RESPONSE: _parse_key(secret).respond(request.headers[CHALLENGE])}
+    return {}
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
@@ -58,7 +59,8 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
 STANDARD = Provider(
     verify=_verify_request,
     events=_parse_events,
-    handshake=_respond_to_challenge,
+    is_probe=lambda request: CHALLENGE in request.headers,
+    probe_headers=_respond_to_challenge,
     check_secret=_parse_key,
     id_headers=("webhook-id", "svix-id"),
     headers=tuple(

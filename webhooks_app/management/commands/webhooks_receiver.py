@@ -16,6 +16,7 @@ from ...core.batches import list_received_events
 from ...core.http.headers import CHALLENGE, CHALLENGE_RESPONSE, ENDPOINT_ID
 from ...core.ids import parse_id
 from ...core.proofs import verification
+from ...core.proofs.standard_keys import CHALLENGE_SCHEMES
 from ...core.secrets.encryption import EncryptionError
 from ...core.secrets.references import is_stored_reference
 from ...core.signing.keys import SecretError, TextSecret
@@ -79,7 +80,7 @@ class Command(DatabaseCommand):
         try:
             keys = self.secret or _load_keys(headers.get(ENDPOINT_ID, ""))
             if CHALLENGE in headers:
-                value = verification.respond_to_challenge(body, headers, keys, schemes=verification.SCHEMES)
+                value = verification.respond_to_challenge(headers[CHALLENGE], keys, verification.SCHEMES)
                 self._print(f"{method} {path} 204 Responded to a challenge")
                 return HTTPStatus.NO_CONTENT, {CHALLENGE_RESPONSE: value}
             received = verification.verify(
@@ -119,11 +120,16 @@ class Command(DatabaseCommand):
 
 
 def _load_keys(endpoint_id: str) -> list[str]:
-    """Return the secrets and public keys of an endpoint."""
+    """Return the secrets and public keys of an endpoint. The newest one for a challenge comes first."""
     rows = EndpointSecret.objects.filter(endpoint__public_id=escape_unprintable(endpoint_id))
+    keys = []
     try:
-        keys = [row.public_key or decrypt_secret(endpoint_id, row.version, row.sealed) for row in rows]
-        keys += [f"{row.public_key}.{endpoint_id}" for row in rows if "v2a" in row.scheme.split()]
+        for row in sorted(
+            rows, key=lambda row: (CHALLENGE_SCHEMES.isdisjoint(row.scheme.split()), -row.version)
+        ):
+            if "v2a" in row.scheme.split():
+                keys.append(f"{row.public_key}.{endpoint_id}")
+            keys.append(row.public_key or decrypt_secret(endpoint_id, row.version, row.sealed))
     finally:
         connections.close_all()  # Each request has its own thread and therefore its own connection.
     if any(map(is_stored_reference, keys)):

@@ -9,6 +9,8 @@ from typing import Any, Final
 MAX_SIGNATURE_AGE_SECONDS: Final = 300
 # The error of a request whose events a project's provider class could not list.
 PROVIDER_CLASS_ERROR: Final = "provider_class_error"
+# The start of the type of a test event that has arrived at a live account.
+TEST_PREFIX: Final = "test-mode:"
 
 
 class RequestRejected(Exception):

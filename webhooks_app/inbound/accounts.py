@@ -4,9 +4,12 @@ A provider is a service that sends webhooks to you, such as Stripe. An account i
 INBOUND_SECRETS setting, which holds the secrets for a provider and, optionally, for one tenant.
 """
 
+from dataclasses import replace
+
 from django.utils.module_loading import import_string
 
 from ..conf import current
+from ..conf.development import is_development
 from ..core.providers import RequestRejected
 from ..core.secrets.inbound import ProviderAccount, parse_account
 from ..core.text.untrusted import escape_unprintable
@@ -49,7 +52,8 @@ def is_class_path(scheme: str) -> bool:
 def get_provider(account: ProviderAccount) -> Provider:
     """Return the account's provider. Raises UnusableScheme."""
     if account.scheme in PROVIDERS:
-        return PROVIDERS[account.scheme]
+        provider = PROVIDERS[account.scheme]
+        return replace(provider, is_test=None) if account.is_sandbox or is_development() else provider
     name = escape_unprintable(account.scheme)
     if not is_class_path(account.scheme):
         raise UnusableScheme(f"unknown provider {name}; choose one of {', '.join(PROVIDERS)}")

@@ -20,6 +20,7 @@ from django.utils import timezone
 from django.utils.functional import Promise
 
 from ..core.json.numbers import parse_exact_float
+from ..core.providers import TEST_PREFIX
 from ..exceptions import ConfigurationError
 from ..runtime.callbacks import get_function_name
 from ..runtime.logs import LogLimiter
@@ -98,6 +99,9 @@ class Registration:
         """Return whether the handler is for an event."""
         if self.provider != provider:
             return False
+        if event_type.startswith(TEST_PREFIX):
+            test_patterns = (pattern for pattern in self.types if pattern.startswith(TEST_PREFIX))
+            return any(_matches(pattern, event_type) for pattern in test_patterns)
         # GitHub's own name for an event lacks the action. The header identifies an account of any name.
         is_from_github = provider == "github" or "x-github-event" in headers
         if is_from_github and event_type.partition(".")[0] in self.types:
@@ -138,6 +142,7 @@ def webhook_handler(
     Args:
         provider: The provider's name in the URL and in INBOUND_SECRETS, such as `stripe`.
         types: Event types or patterns, such as `invoice.paid` or `invoice.*`. By default, all types match.
+            A test event at a live account matches only those that start with `test-mode:`.
         lock: A function that takes the webhook and returns a key, or None. Only one event at a time is
             handled for each key, in no guaranteed order.
 
@@ -207,6 +212,21 @@ def warn_about_similar_types(provider: str, event_type: str, headers: Mapping[st
                 message = "The handler %s for %r is not called for %s's event type %r. Did you mean %r?"
                 name = get_function_name(entry.handler)
                 logger.warning(message, name, pattern, provider, event_type, suggestion)
+
+
+def warn_about_skipped_test(provider: str, event_type: str, headers: Mapping[str, str]) -> None:
+    """Log, once per process, that a test event has no handler although a live one would."""
+    is_skipped = (
+        event_type.startswith(TEST_PREFIX)
+        and match_handlers(provider, event_type.removeprefix(TEST_PREFIX), headers)
+        and not match_handlers(provider, event_type, headers)
+    )
+    if is_skipped and _log_limiter.allow(provider):
+        message = (
+            "No handler is called for %s's event %r, because it is a test. If this server is meant to "
+            'handle test events like live ones, add "sandbox": True to the account in INBOUND_SECRETS.'
+        )
+        logger.warning(message, provider, event_type)
 
 
 def get_handled_providers() -> frozenset[str]:

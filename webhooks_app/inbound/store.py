@@ -13,7 +13,7 @@ from django.db import transaction
 from django.utils.functional import SimpleLazyObject
 
 from ..conf import current, load
-from ..core.providers import PROVIDER_CLASS_ERROR
+from ..core.providers import PROVIDER_CLASS_ERROR, TEST_PREFIX
 from ..core.text.untrusted import escape_unprintable
 from ..db.dialect import get_column_types
 from ..db.transactions import open_cursor
@@ -48,7 +48,9 @@ _COUNT_DUPLICATE_SQL: Final = """
 def parse_events(provider: Provider, request: InboundRequest) -> list[ProviderEvent]:
     """Return the events of a verified request, or one untyped event if the body cannot be interpreted."""
     try:
-        return provider.events(request)
+        events = provider.events(request)
+        is_test = provider.is_test is not None and provider.is_test(request)
+        return [_mark_as_test(provider, event) for event in events] if is_test else events
     except Exception as error:  # Keep the request, because it is authentic and may never be sent again.
         problem = f"The body has an unexpected format ({type(error).__name__})."
         logger.warning("An inbound webhook is stored without a type. %s", problem)
@@ -56,6 +58,12 @@ def parse_events(provider: Provider, request: InboundRequest) -> list[ProviderEv
             (request.headers[name] for name in provider.id_headers if name in request.headers), ""
         )
         return [ProviderEvent(event_id, "", request.body, problem=problem)]
+
+
+def _mark_as_test(provider: Provider, event: ProviderEvent) -> ProviderEvent:
+    """Change the ID too, so that the event is no duplicate if it is resent to an account that handles it."""
+    event_id = TEST_PREFIX + event.id if event.id and not provider.id_is_nonce else event.id
+    return replace(event, id=event_id, type=TEST_PREFIX + event.type)
 
 
 def build_response_body(provider: Provider, request: InboundRequest) -> str:

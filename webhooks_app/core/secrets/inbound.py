@@ -15,28 +15,36 @@ NAME: Final = re.compile(r"[a-z0-9-]{1,64}(/[^/\x00]{1,128})?")
 class ProviderAccount:
     """A provider account's signing secrets. An account has several secrets during a rotation.
 
-    `scheme` names the provider whose signature scheme the account uses.
+    `scheme` names the provider whose signature scheme the account uses. A sandbox gets only test events,
+    which are therefore handled like live ones.
     """
 
     scheme: str
     secrets: tuple[str, ...] = field(repr=False)
+    is_sandbox: bool = False
 
 
 def parse_account(name: str, value: Any) -> ProviderAccount:
-    """Parse one entry: a secret, a list of secrets, or a dict with `scheme` and `secrets`.
+    """Parse one entry: a secret, a list of secrets, or a dict with `scheme`, `secrets` and `sandbox`.
 
     Raises TypeError or ValueError if the entry is invalid.
     """
     scheme = name.partition("/")[0]
+    is_sandbox = False
     if isinstance(value, Mapping):
-        if value.keys() != {"scheme", "secrets"} or not isinstance(value["scheme"], str):
+        if value.keys() - {"sandbox"} != {"scheme", "secrets"} or not isinstance(value["scheme"], str):
             raise ValueError(f'must have "scheme" and "secrets" for {name}')
-        scheme, value = value["scheme"], value["secrets"]
+        is_sandbox = value.get("sandbox", False)
+        if not isinstance(is_sandbox, bool):
+            raise TypeError(f'must have True or False as "sandbox" for {name}')
+        scheme = value["scheme"]
+        value = value["secrets"]
     secrets = value if isinstance(value, list | tuple) else [value]
     # None usually comes from an unset environment variable. Missing and empty secrets are ignored.
     if not all(isinstance(each, str | None) for each in secrets):
         raise TypeError(f"must have a secret or a list of secrets for {name}")
-    return ProviderAccount(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
+    trimmed = tuple(trim(secret) for secret in secrets if secret and trim(secret))
+    return ProviderAccount(scheme, trimmed, is_sandbox)
 
 
 def parse_accounts(value: Any) -> Mapping[str, ProviderAccount] | str:

@@ -132,6 +132,10 @@ class Provider:
     accepts_get: bool = False
     # Returns the events of a verified request. If it raises, the whole request is stored as one event.
     events: Callable[[InboundRequest], list[ProviderEvent]]
+    # Returns whether a request contains a test event, if the provider sends those to live accounts too.
+    is_test: Callable[[InboundRequest], bool] | None = None
+    # Whether the event's ID is what keeps a signature from being reused. A test event then keeps its ID.
+    id_is_nonce: bool = False
     # Raises ValueError for a string that is not a valid secret. The default accepts every string.
     check_secret: Callable[[str], object] = str
     # The headers that are stored in addition to the content type. None of them may contain a secret.

@@ -66,4 +66,17 @@ def _get_type(data: Any) -> str:
     return f"{name}.{severity}" if name and severity else name
 
 
-MAILGUN = Provider(verify=_verify_request, events=_parse_events, max_body_bytes=50 * MEBIBYTE)
+def _is_test(request: InboundRequest) -> bool:
+    """Return whether the event is about a message that Mailgun has only pretended to send."""
+    if is_form(request.content_type):
+        return False
+    return get_string(request.json_body, "event-data", "flags", "is-test-mode") == "True"
+
+
+MAILGUN = Provider(
+    verify=_verify_request,
+    events=_parse_events,
+    is_test=_is_test,
+    id_is_nonce=True,
+    max_body_bytes=50 * MEBIBYTE,
+)

@@ -41,6 +41,7 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
 SHOPIFY = Provider(
     verify=_verify_request,
     events=_parse_events,
+    is_test=lambda request: _get_header(request, "test") == "true",
     id_headers=("x-shopify-webhook-id", "shopify-webhook-id"),
     headers=tuple(
         f"{prefix}shopify-{name}"

@@ -30,11 +30,21 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     return [make_event(get_string(data, "id"), get_string(data, "type"), request.body)]
 
 
+def _is_test(request: InboundRequest) -> bool:
+    """Only another account's test events reach a live endpoint. A thin event names it in `context`."""
+    data = parse_leniently(request.body)
+    return bool(get_string(data, "account") or get_string(data, "context")) and data.get("livemode") is False
+
+
 def _check_secret(secret: str) -> None:
     if not secret.startswith("whsec_"):
         raise ValueError("the secret must start with whsec_")
 
 
 STRIPE = Provider(
-    verify=_verify_request, events=_parse_events, check_secret=_check_secret, headers=(SIGNATURE_HEADER,)
+    verify=_verify_request,
+    events=_parse_events,
+    is_test=_is_test,
+    check_secret=_check_secret,
+    headers=(SIGNATURE_HEADER,),
 )

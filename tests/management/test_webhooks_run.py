@@ -2,19 +2,20 @@
 
 import signal
 import threading
+import time
 from datetime import timedelta
 from unittest.mock import Mock
 
 import pytest
 from django.core.management import CommandError, call_command
-from django.db import OperationalError, connections
+from django.db import OperationalError, connections, transaction
 
 from tests.support.pipeline.driving import committed_in_both
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import clock, receiver
 from tests.support.pipeline.receiver import reply
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import on_event
+from webhooks_app import emit, on_event
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.management.commands.webhooks_run import Command
@@ -172,3 +173,18 @@ def test_single_run_makes_all_listener_calls(monkeypatch):
     events = emit_for("acme", 200)
     run_once()
     assert calls == [event.id for event in events]
+
+
+def test_single_run_sends_what_a_slow_listener_emits(receiver):
+    endpoint = EndpointFactory(events=["order.shipped"])
+
+    @on_event("order.paid")
+    def ship(event):
+        time.sleep(0.5)
+        with transaction.atomic():
+            emit("order.shipped", {}, tenant=endpoint.tenant_id)
+
+    with transaction.atomic():
+        emit("order.paid", {}, tenant=endpoint.tenant_id)
+    run_once()
+    assert len(receiver.requests) == 1

@@ -54,6 +54,11 @@ class ListenerThreads(CallbackThreads[Call]):
         self._is_woken = True
         super().wake()
 
+    @property
+    def has_calls(self) -> bool:
+        """Whether a call may be waiting or running. A listener's search lasts until its calls have ended."""
+        return self._is_woken or self._queue.may_have_calls
+
     def check_for_calls(self) -> bool:
         """Return whether a check is due and finds waiting calls. It uses the caller's connection."""
         if time.monotonic() < self._check_at:
@@ -78,13 +83,12 @@ class ListenerThreads(CallbackThreads[Call]):
         return time.monotonic() < self._stop_at
 
     def _is_busy(self) -> bool:
-        has_calls = self._is_woken or self._queue.may_have_calls
-        return super()._is_busy() or bool(self._finished) or (has_calls and self._may_start_calls())
+        return super()._is_busy() or bool(self._finished) or (self.has_calls and self._may_start_calls())
 
     def _claim(self) -> Iterator[Call]:
         if self._is_woken:
-            self._is_woken = False
             self._queue.look_again()
+            self._is_woken = False  # In this order, `has_calls` stays true.
         if not self._may_start_calls():
             self._queue.stop_looking()
         # A call is in `_finished` before it stops running, so it is deleted before its listener's next one.

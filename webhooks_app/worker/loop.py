@@ -309,8 +309,9 @@ class Worker:
         if self._listeners.check_for_calls() and self._check_keys():
             self._listeners.wake()
         started_at = time.monotonic()
+        has_calls = self._listeners.has_calls  # A listener can emit an event that this poll misses.
         poll = self._poll()
-        if poll.is_idle and self._recorder.is_empty:
+        if poll.is_idle and self._recorder.is_empty and not has_calls:
             self.idle_at = started_at
         if (poll.outboxes or poll.seconds_until_due <= 0) and not self._check_keys():
             self._skip_work(work)

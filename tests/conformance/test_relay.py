@@ -111,6 +111,7 @@ def test_extensions_are_made_valid_and_internal_ones_are_withheld(relay: Relay):
         "a b": 1,
         "padding": "x" * 70_000,
         "data_encoding": "text",
+        "TypeVersion": 7,
     }
     record = structured(**extensions, org="acme", environment="test", datacontenttype="a/b\r\nX: 1", data=1)
     (request,) = relay(record, tenant_id=None, tenant_attribute="org")

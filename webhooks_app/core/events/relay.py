@@ -27,6 +27,7 @@ Attributes = dict[str, str | int]
 _NOT_RELAYED: Final = frozenset(
     {"specversion", "type", "time", "data", "datacontenttype", "environment", "seq", "seqid", "replayof"}
     | {"tenantid", "identityid", "ownerkind", "ownerid", "webhookid", "webhookerror", "webhookattempts"}
+    | {"typeversion"}
 )
 ATTRIBUTE_NAME: Final = re.compile(r"[A-Za-z0-9]{1,64}")
 # CloudEvents strings contain no control characters, surrogates or noncharacters.

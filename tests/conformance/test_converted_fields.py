@@ -143,6 +143,22 @@ def test_previous_value_of_a_combined_field_is_complete(send):
     assert converted == {"name": "Ann Lee", "_previous": {"name": "Ann Kim"}}
 
 
+@pytest.mark.parametrize("keeps_key", [False, True])
+def test_previous_value_that_cannot_be_converted_does_not_fail_the_event(send, keeps_key):
+    def convert_cents(data):
+        return (data if keeps_key else {"n": data["n"]}) | {"price": data["price"] // 100}
+
+    data = {"n": 2, "price": 500, "_previous": {"n": 1, "price": None}}
+    assert send(data, convert_cents) == {"n": 2, "price": 5, "_previous": {"n": 1}}
+
+
+@pytest.mark.parametrize("protection", ["personal", "drop", "hash"])
+def test_previous_value_that_the_converter_looks_up_is_protected(send, protection):
+    options = {"personal": ["iban"]} if protection == "personal" else {"redact": {"iban": protection}}
+    data = {"payer": 2, "_previous": {"payer": 1}, "_omitted": ["notes"]}
+    assert IBAN not in str(send(data, lambda data: data | {"iban": f"{IBAN}{data['payer']}"}, **options))
+
+
 def test_converter_can_set_the_previous_values(send):
     data = {"amount": 2, "_previous": {"amount": 1}}
     assert send(data, lambda data: {"total": 2, "_previous": {}}) == {"total": 2, "_previous": {}}

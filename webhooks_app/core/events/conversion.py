@@ -37,9 +37,14 @@ def _convert_previous_values(
     data: dict[str, Any], after: Mapping[str, Any], convert: Converter
 ) -> dict[str, Any]:
     """Convert the complete earlier data, because a converter can require fields or combine them."""
-    before = convert(deepcopy(data | data[PREVIOUS])) if data[PREVIOUS] else after
+    previous = data[PREVIOUS]
+    try:
+        before = dict(convert(deepcopy(data | previous))) if previous else after
+    except Exception:  # The earlier data may never have been valid in an event, as with an empty field.
+        converted_names = find_previous_values(data, after)
+        return {name: value for name, value in previous.items() if name in after.keys() - converted_names}
     changed = find_previous_values(before, after)
-    return {name: value for name, value in before.items() if name in changed or name in data[PREVIOUS]}
+    return {name: value for name, value in before.items() if name in changed or name in previous}
 
 
 def _convert_omitted_paths(data: dict[str, Any], convert: Converter) -> list[str]:

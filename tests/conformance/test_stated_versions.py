@@ -13,7 +13,7 @@ from tests.support.renamed_fields import NEW, OLD, deploy
 from webhooks_app import endpoints, event_type, event_types
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.db.transactions import db_now
-from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
+from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry
 from webhooks_app.ops import problems
 from webhooks_app.ops.doctor import Level, run_diagnostics, versions
 from webhooks_app.ops.overview import build_overview
@@ -39,7 +39,7 @@ def subscribe(consumer, clock):
     """Return a function that creates an endpoint, and returns a function that lists its events."""
 
     def create(kind, **options):
-        options |= KINDS[kind]
+        options = KINDS[kind] | options
         if kind == "pull":
             endpoint = endpoints.create_pull(["order.*"], "acme", **options)[0]
         else:
@@ -165,3 +165,23 @@ def test_new_api_version_alone_needs_no_converter(product, subscribe):
     emit_event(OLD)
     assert [(event["api_version"], event["data"]) for event in receive()] == [("2026-10-01", OLD)]
     assert list(versions.check_converter()) == []
+
+
+@pytest.mark.parametrize("schema", [None, {"type": "object"}])
+@pytest.mark.parametrize("is_added_later", [False, True])
+@pytest.mark.parametrize(
+    "options", [{"api_version": "latest"}, {"payload_mode": "snapshot", "fields": ["n"]}]
+)
+def test_type_with_a_single_version_needs_no_converter(subscribe, schema, is_added_later, options):
+    if not is_added_later:
+        event_type("order.sent", version=3, schema=schema)
+    receive = subscribe("single", **options)
+    if is_added_later:
+        event_type("order.sent", version=3, schema=schema)
+    emit_event({"n": 1}, type="order.sent")
+
+    assert [(read_version(event), event["data"]) for event in receive()] == [(3, {"n": 1})]
+    assert Endpoint.objects.get().event_versions == {"order.sent": 3}
+    assert list(versions.check_converter()) == []
+    # The project may also have raised the version without keeping the old schema.
+    assert len(list(versions.check_ended_versions())) == is_added_later

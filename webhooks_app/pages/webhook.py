@@ -267,7 +267,6 @@ def summarize_configuration(account: Account, now: datetime) -> dict[str, str]:
 
 def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
     """Return the endpoint's pin, and its version of each subscribed type that has several."""
-    pinned = endpoint.pinned_versions
     summary = {}
     if endpoint.api_version is not None:
         summary[gettext("Payload version")] = gettext("Pinned to {version}").format(
@@ -276,7 +275,7 @@ def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
     versions = [
         gettext("{name}: version {version} of {newest}").format(
             name=isolate_bidi(definition.name),
-            version=definition.get_sent_version(pinned),
+            version=endpoint.get_sent_version(definition),
             newest=definition.version,
         )
         for definition in list_versioned_types(endpoint.events)

@@ -64,9 +64,8 @@ def check_converter() -> Iterator[Finding]:
 
 
 def _needs_converter(endpoint: Endpoint) -> bool:
-    pinned = endpoint.pinned_versions
-    return pinned is not None and any(
-        definition.get_sent_version(pinned) != definition.version
+    return endpoint.pinned_versions is not None and any(
+        endpoint.get_sent_version(definition) != definition.version
         for definition in match_event_types(endpoint.events)
     )
 
@@ -99,7 +98,8 @@ def check_ended_versions() -> Iterator[Finding]:
         pinned = endpoint.pinned_versions
         for definition in match_event_types(endpoint.events):
             version = definition.get_sent_version(pinned)
-            if definition.lacks_schema(version) or version > definition.version:
+            is_ignored = version != endpoint.get_sent_version(definition)
+            if is_ignored or definition.lacks_schema(version) or version > definition.version:
                 key = (definition.name, version, definition.version)
                 affected.setdefault(key, []).append(endpoint.public_id)
     for (name, version, newest), public_ids in sorted(affected.items()):

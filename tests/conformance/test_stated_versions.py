@@ -167,6 +167,38 @@ def test_new_api_version_alone_needs_no_converter(product, subscribe):
     assert list(versions.check_converter()) == []
 
 
+@pytest.mark.parametrize("kind", ["single", "batch", "pull"])
+@pytest.mark.parametrize("queued_by", ["fan-out", "fan-out while paused", "replay"])
+def test_filter_is_applied_once_the_event_can_be_converted(product, subscribe, clock, kind, queued_by):
+    receive = subscribe(kind, api_version="latest", filter={"data.total": OLD["total"]})
+    endpoint = Endpoint.objects.get()
+    deploy(2, product, **({} if queued_by == "replay" else {"PAYLOAD_CONVERTER": None}))
+    if queued_by == "fan-out while paused":
+        endpoints.pause(endpoint)
+    unwanted_id = emit_event(NEW | {"amount": "1.00"})
+    if queued_by == "replay":
+        assert receive(1) == []
+        deploy(2, product, PAYLOAD_CONVERTER=None)
+        endpoints.replay(endpoint, [unwanted_id])
+        assert receive(1) == []
+        deploy(2, product)
+    wanted_id = emit_event(NEW)
+    tick()
+
+    deploy(2, product)
+    endpoints.resume(endpoint)
+    assert [event["id"] for event in receive()] == [wanted_id]
+    assert Delivery.objects.get(event__public_id=unwanted_id).state == "cancelled"
+
+
+def test_filter_that_ignores_the_data_needs_no_converter(product, subscribe):
+    receive = subscribe("single", api_version="latest", filter={"type": "order.sent"}, ordering="fifo")
+    deploy(2, product, PAYLOAD_CONVERTER=None)
+    emit_event(NEW)
+    emit_event({}, type="order.sent")
+    assert [event["type"] for event in receive()] == ["order.sent"]
+
+
 @pytest.mark.parametrize("schema", [None, {"type": "object"}])
 @pytest.mark.parametrize("is_added_later", [False, True])
 @pytest.mark.parametrize(

@@ -12,6 +12,8 @@ from .text.texts import Text, translatable
 UNKNOWN_VERSION: Final = "unknown_version"
 # The code for an event that an endpoint expects in another schema version, while there is no converter.
 MISSING_CONVERTER: Final = "missing_converter"
+# The codes for an event that cannot be converted to the endpoint's payload version.
+CONVERSION_ERRORS: Final = frozenset({"payload_converter", UNKNOWN_VERSION, MISSING_CONVERTER})
 # The code for an event whose stored body the sending process cannot decode.
 UNDECODABLE_BODY: Final = "undecodable_body"
 # The explanation for each code of an `ExtensionError`.

@@ -355,7 +355,7 @@ class EndpointState(models.Model):
     dismissed_at = models.DateTimeField(
         null=True, help_text="Events that were missed before this time are no longer counted."
     )
-    # When the subscription was last narrowed. See `pipeline.deliveries.unsubscribed`.
+    # When the subscription was last narrowed or not fully applied. See `pipeline.deliveries.unsubscribed`.
     narrowed_at = models.DateTimeField(null=True)
     progress_at = models.DateTimeField(
         null=True, help_text="When a request was last made, or a pause or suspension last held deliveries."

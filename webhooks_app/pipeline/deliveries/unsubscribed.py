@@ -3,6 +3,9 @@
 The update that narrows a subscription cancels a small backlog, and a job cancels a large one. Neither reaches
 a delivery that is in flight or not yet committed. Claiming and recording therefore check each delivery that
 may be older than the state row's `narrowed_at`.
+
+Fan-out and recording also set that time if an event cannot be converted, because its delivery was then queued
+without applying the payload filter.
 """
 
 from collections.abc import Collection, Iterator, Mapping

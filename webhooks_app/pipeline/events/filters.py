@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from ... import conf
 from ...core.events.versions import read_pinned_versions
-from ...core.filters.conditions import Predicate, compile_filter
+from ...core.filters.conditions import Predicate, compile_filter, list_data_paths, parse_filter
 from ...core.filters.values import Values
 from ...core.formats import ENVELOPE, Event, FormatOptions
 from ...core.json.stored_json import read_formats
@@ -36,7 +36,9 @@ def load_filter(stored: object, formats: object) -> PayloadFilter | None:
     except InvalidValue as error:
         logger.warning("A stored payload filter is invalid and matches no events: %s", error)
         return PayloadFilter(lambda _: False, ENVELOPE)
-    return PayloadFilter(predicate, read_filter_options(formats))
+    # A filter that tests no data must not depend on its conversion.
+    options = read_filter_options(formats) if list_data_paths(parse_filter(stored)) else ENVELOPE
+    return PayloadFilter(predicate, options)
 
 
 def read_filter_options(formats: object) -> FormatOptions:
@@ -67,8 +69,8 @@ class FilterInput:
     def matches(self, payload_filter: PayloadFilter) -> bool:
         """Return whether the data that the endpoint would receive passes its filter.
 
-        If that data cannot be built, the event counts as matching. Its delivery then reports the error and is
-        retried, so the event is not lost and other endpoints are not affected.
+        If that data cannot be built, the event counts as matching, so it is not lost and other endpoints are
+        not affected. Its delivery is checked again before it is sent. See `pipeline.deliveries.unsubscribed`.
         """
         view = self.get_view(payload_filter.options)
         return view is None or payload_filter.predicate(view)

@@ -35,7 +35,7 @@ from ..scheduling.backoff import look_up_partners
 from ..scheduling.deferred_polls import apply_deferred_polls
 from ..scheduling.poll_times import mark_endpoints_due
 from ..scheduling.scheduler_state import get_scheduler_state
-from ..scheduling.states import StateLock, request_states
+from ..scheduling.states import StateLock, States, lock_states, request_states
 from ..work import Lease
 from .entries import (
     FAN_OUT_BATCH_SIZE,
@@ -482,6 +482,8 @@ def _match_and_write(
     write = partial(write_deliveries, tx, events, subscribers, now=now)
     scheduler = get_scheduler_state()
     locking_tx = scheduler.avoid_known_locks(tx, result.endpoint_ids)
+    if unfiltered_ids := result.endpoint_ids & {key for event in events for key in event.item.unfiltered}:
+        _require_filtering(lock_states(locking_tx, result.endpoint_ids), unfiltered_ids)
     # Among dead rows, marking an endpoint as due costs more than a longer transaction.
     max_claims = MAX_LEASE_SIZE if scheduler.has_many_dead_rows(tx.alias) else MAX_IMMEDIATE_CLAIMS
     if claim and 0 < plan.deliveries <= max_claims and not locking_tx.skip_locked and not partner_changed:
@@ -500,6 +502,13 @@ def _match_and_write(
         if plan.deliveries and is_ordered:
             write()
     return plan, result
+
+
+def _require_filtering(states: States, endpoint_ids: Collection[int]) -> None:
+    """Make leases apply the payload filters of these endpoints. See `pipeline.deliveries.unsubscribed`."""
+    for endpoint_id in states.rows.keys() & endpoint_ids:
+        states.rows[endpoint_id].narrowed_at = states.now
+    states.save()
 
 
 def _load_subscribers(

@@ -34,6 +34,7 @@ class Item:
         key: the primary key of the Event row, if the row exists.
         after: the endpoint ID after which a partial fan-out resumes.
         filtered_out: the IDs of the endpoints whose payload filter rejects the event.
+        unfiltered: the IDs of the endpoints whose payload filter could not be applied.
         is_bulk: the event's unordered deliveries give way to live traffic.
     """
 
@@ -46,6 +47,7 @@ class Item:
     key: int | None = None
     after: int = 0
     filtered_out: Collection[int] = ()
+    unfiltered: Collection[int] = ()
     is_bulk: bool = False
 
     @classmethod

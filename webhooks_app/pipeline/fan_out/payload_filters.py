@@ -37,6 +37,9 @@ def apply_filters(
             item.filtered_out = {
                 key for key in endpoint_ids if event is None or not event.matches(filters[key])
             }
+            item.unfiltered = {
+                key for key in endpoint_ids if event and event.get_view(filters[key].options) is None
+            }
         yield item
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
+from ...core.extensions import CONVERSION_ERRORS
 from ...core.retries.health import smooth_latency
 from ...core.retries.retry import is_sender_fault
 from ...db.transactions import Tx
@@ -106,6 +107,8 @@ def _apply_results(
         state, endpoint = states.rows[endpoint_id], lease.endpoints[endpoint_id]
         _update_counters(state, outcomes, now)
         _track_progress(state, outcomes, now)
+        if any(attempt.result.detail in CONVERSION_ERRORS for attempt in outcomes):
+            state.narrowed_at = now  # The payload filter could not be applied either.
         sample = build_sample(state, outcomes, finished[endpoint_id])
         probing = state.probe_token == lease.token
         recorded.changes += apply_outcomes(

@@ -168,6 +168,30 @@ def test_new_api_version_alone_needs_no_converter(product, subscribe):
 
 
 @pytest.mark.parametrize("kind", ["single", "batch", "pull"])
+@pytest.mark.parametrize("ordering", ["none", "fifo"])
+def test_wait_outlasts_the_retry_window(product, subscribe, kind, ordering):
+    receive = subscribe(kind, api_version="latest", ordering=ordering, policy_overrides={"window": 7_200})
+    deploy(2, product, PAYLOAD_CONVERTER=None)
+    ids = [emit_event(NEW), emit_event(NEW)]
+
+    assert receive(10) == []
+    assert list(Delivery.objects.values_list("state", "step")) == [("pending", 0)] * 2
+
+    deploy(2, product)
+    assert sorted(event["id"] for event in receive()) == sorted(ids)
+
+
+def test_wait_ends_with_the_time_to_live(product, subscribe):
+    receive = subscribe(
+        "single", api_version="latest", policy_overrides={"window": 7_200, "time_to_live": 7_200}
+    )
+    deploy(2, product, PAYLOAD_CONVERTER=None)
+    emit_event(NEW)
+    receive(6)
+    assert Delivery.objects.get().state == "expired"
+
+
+@pytest.mark.parametrize("kind", ["single", "batch", "pull"])
 @pytest.mark.parametrize("queued_by", ["fan-out", "fan-out while paused", "replay"])
 def test_filter_is_applied_once_the_event_can_be_converted(product, subscribe, clock, kind, queued_by):
     receive = subscribe(kind, api_version="latest", filter={"data.total": OLD["total"]})

@@ -45,6 +45,8 @@ Failures on the sender's side:
 - After an ``internal_error``, or an outage of the key service, the secret resolver or AWS STS, the delivery
   is retried with backoff until its deadline, and ``step`` does not advance. Other retryable internal errors,
   such as ``worker_lost``, advance ``step`` as usual.
+- While a converter is missing, the retry window starts again whenever half of it has passed, unless the
+  policy has a ``time_to_live``, which is measured from the same start.
 - An event that cannot be rendered, although other events of the endpoint can, becomes ``dead_lettered``.
 """
 
@@ -55,7 +57,7 @@ from typing import Literal
 
 from ..chat.errors import CHAT_ERRORS, Effect
 from ..errors.credentials import OUTAGE_ERRORS
-from ..extensions import RENDER_ERRORS
+from ..extensions import MISSING_CONVERTER, RENDER_ERRORS
 from ..pull import NOT_ACKNOWLEDGED
 from ..states import (
     DEAD_LETTERED,
@@ -172,6 +174,7 @@ class Outcome:
         health: Whether the attempt counts as a success or a failure for the endpoint's health, or ``none`` if
             the attempt does not count.
         must_split: The delivery is retried without using an attempt, so its batch must be halved.
+        restarts_window: The retry window starts again, also for the rest of the delivery's ordering group.
     """
 
     state: str
@@ -184,6 +187,7 @@ class Outcome:
     disable: str | None = None
     health: Health = "none"
     must_split: bool = False
+    restarts_window: bool = False
 
 
 def decide(
@@ -195,6 +199,9 @@ def decide(
     """
     retry_after = _get_retry_after(policy, result, now)
     control = parse_control_header(result, policy)
+    restarts_window = result.detail == MISSING_CONVERTER and _can_restart_window(policy, delivery, now)
+    if restarts_window:
+        delivery = replace(delivery, recorded_at=now, held=0.0)
     outcome = _decide_delivery(
         policy, delivery, result, now=now, jitter=jitter, retry_after=retry_after, control=control
     )
@@ -217,6 +224,7 @@ def decide(
         hold_until=_get_hold_end(policy, outcome.due_at, now, retry_after) if should_hold else None,
         disable=_get_disable_reason(policy, result, control),
         health=_classify_health(delivery, result, control),
+        restarts_window=restarts_window,
     )
 
 
@@ -315,6 +323,12 @@ def _decide_delivery(
         wait=get_retry_delay(policy, delivery.step, jitter),
         retry_after=retry_after,
     )
+
+
+def _can_restart_window(policy: Policy, delivery: DeliveryContext, now: datetime) -> bool:
+    if delivery.trigger != "schedule" or policy.window is None or policy.time_to_live is not None:
+        return False
+    return now >= _get_period_end(delivery, policy.window / 2, held=delivery.held)
 
 
 def _retry_in_smaller_batch(

@@ -118,6 +118,7 @@ def _write_updated(
     _cancel_unsubscribed_failures(states, attempts)
     update_endpoints(states, reports)
     _split_failed_batches(tx, attempts)
+    _restart_windows(tx, attempts, states.now)
     fail_unconfirmed_attempts(tx, attempts)
     over_quota = insert_attempts(tx, attempts, states.now)
     append_evidence(tx, attempts, states.now)
@@ -152,6 +153,29 @@ def _split_failed_batches(tx: Tx, attempts: Sequence[EvaluatedAttempt]) -> None:
             parts.setdefault(part, []).append(attempt.delivery.id)
     for part, delivery_ids in parts.items():
         mark_members(tx, delivery_ids, part)
+
+
+def _restart_windows(tx: Tx, attempts: Sequence[EvaluatedAttempt], now: datetime) -> None:
+    """Give a new retry window to the deliveries that wait for a converter, and to those behind them."""
+    waiting = [attempt.delivery for attempt in attempts if attempt.outcome.restarts_window]
+    if unordered_ids := [delivery.id for delivery in waiting if delivery.lane is None]:
+        tx.execute(
+            "UPDATE webhooks_app_delivery SET started_at = %(now)s WHERE id IN %(ids)s",
+            {"now": now, "ids": unordered_ids},
+        )
+    lanes = {(delivery.endpoint_id, delivery.lane) for delivery in waiting if delivery.lane is not None}
+    for endpoint_id, lane in sorted(lanes):
+        tx.execute(
+            f"""
+            UPDATE webhooks_app_delivery
+            SET started_at = %(now)s
+            WHERE endpoint_id = %(endpoint)s
+                AND lane = %(lane)s
+                AND state = 'pending'
+                AND priority = {Delivery.Priority.ORDERED}
+            """,
+            {"now": now, "endpoint": endpoint_id, "lane": lane},
+        )
 
 
 def _build_report(states: States, results: LeaseResults, updated_ids: Collection[int]) -> Recorded:

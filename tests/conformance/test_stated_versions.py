@@ -4,6 +4,7 @@ import json
 
 import pytest
 from django.core import mail
+from django.core.management import call_command
 
 from tests.conformance.driving import emit_event
 from tests.support.actions.builders import OPERATOR
@@ -224,20 +225,24 @@ def test_filter_that_ignores_the_data_needs_no_converter(product, subscribe):
 
 
 @pytest.mark.parametrize("schema", [None, {"type": "object"}])
-@pytest.mark.parametrize("is_added_later", [False, True])
+@pytest.mark.parametrize("is_pinned_before", [False, True])
 @pytest.mark.parametrize(
     "options", [{"api_version": "latest"}, {"payload_mode": "snapshot", "fields": ["n"]}]
 )
-def test_type_with_a_single_version_needs_no_converter(subscribe, schema, is_added_later, options):
-    if not is_added_later:
-        event_type("order.sent", version=3, schema=schema)
+def test_version_without_earlier_schemas_is_sent_only_if_the_pin_has_it(
+    subscribe, clock, *, schema, is_pinned_before, options
+):
+    """A pin does not show whether the type had version 1 then, or has been added since."""
+    event_type("order.sent", version=1 if is_pinned_before else 3, schema=schema)
     receive = subscribe("single", **options)
-    if is_added_later:
-        event_type("order.sent", version=3, schema=schema)
+    del event_types._types["order.sent"]
+    event_type("order.sent", version=3, schema=schema)
     emit_event({"n": 1}, type="order.sent")
-
+    if is_pinned_before:
+        assert receive(1) == []
+        (finding,) = versions.check_converter()
+        assert "--upgrade" in finding.fix
+        call_command("webhooks_pin", "--all", "--type", "order.sent", "--to", "3", "--upgrade", "--yes")
+        clock.advance(seconds=1)
+        emit_event({"n": 1}, type="order.sent")
     assert [(read_version(event), event["data"]) for event in receive()] == [(3, {"n": 1})]
-    assert Endpoint.objects.get().event_versions == {"order.sent": 3}
-    assert list(versions.check_converter()) == []
-    # The project may also have raised the version without keeping the old schema.
-    assert len(list(versions.check_ended_versions())) == is_added_later

@@ -77,12 +77,7 @@ def get_pinned_version(event_type: str, event: Event, options: FormatOptions) ->
     if options.pinned is None or not options.pinned.covers(event_type):
         return None
     unpinned = PayloadVersion(event.api_version, event.metadata.get(SCHEMA_VERSION, 1))
-    version = options.pinned.resolve(event_type, unpinned)
-    definition = get_event_type(event_type)
-    has_converter = current().PAYLOAD_CONVERTER is not None
-    if definition and definition.ignores_pin(options.pinned, has_converter=has_converter):
-        return version._replace(schema=min(unpinned.schema, definition.version))
-    return version
+    return options.pinned.resolve(event_type, unpinned)
 
 
 def _get_filtered_event(event: Event, rules: Rules, cache: dict[Rules, Event]) -> Event:

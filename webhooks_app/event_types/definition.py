@@ -98,16 +98,8 @@ class EventType:
         )
 
     def get_sent_version(self, pinned: PinnedVersions | None) -> int:
-        """Return the version that this pin selects for new events. See also `ignores_pin()`."""
+        """Return the version in which an endpoint with this pin receives new events."""
         return pinned.get(self.name).schema if pinned and pinned.covers(self.name) else self.version
-
-    def ignores_pin(self, pinned: PinnedVersions | None, *, has_converter: bool) -> bool:
-        """Return whether the pin implies a version 1 of which the project shows no sign.
-
-        A pin of all types gives version 1 to those that are added later, even if they start at a higher one.
-        """
-        is_implied = pinned is not None and pinned.types is None and pinned.get(self.name).schema == 1
-        return is_implied and self.version > 1 and not (self.previous_schemas or has_converter)
 
     def lacks_schema(self, version: int) -> bool:
         """Return whether the type has a schema, but none for this earlier version."""

@@ -8,7 +8,6 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext
 
-from ..conf import current
 from ..core.batches import read_batch
 from ..core.events.versions import PinnedVersions, read_pinned_versions
 from ..core.json import stored_json
@@ -16,7 +15,7 @@ from ..core.matching.debounce import read_debounce
 from ..core.pull import NOT_POLLED, PULL
 from ..core.retries.breaker import BreakerSnapshot
 from ..core.retries.health import FailureStreak
-from ..event_types import EventType, list_versioned_types
+from ..event_types import list_versioned_types
 from .tolerant_json import TolerantJsonModel
 
 
@@ -227,17 +226,11 @@ class Endpoint(TolerantJsonModel):
     @property
     def event_versions(self) -> dict[str, int]:
         """The version of new events, for each subscribed type that has several."""
+        pinned = self.pinned_versions
         return {
-            definition.name: self.get_sent_version(definition)
+            definition.name: definition.get_sent_version(pinned)
             for definition in list_versioned_types(self.events)
         }
-
-    def get_sent_version(self, definition: EventType) -> int:
-        """Return the version in which the endpoint receives new events of a type."""
-        pinned = self.pinned_versions
-        if definition.ignores_pin(pinned, has_converter=current().PAYLOAD_CONVERTER is not None):
-            return definition.version
-        return definition.get_sent_version(pinned)
 
     @property
     def payload_mode(self) -> str:

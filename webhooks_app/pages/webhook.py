@@ -267,6 +267,7 @@ def summarize_configuration(account: Account, now: datetime) -> dict[str, str]:
 
 def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
     """Return the endpoint's pin, and its version of each subscribed type that has several."""
+    pinned = endpoint.pinned_versions
     summary = {}
     if endpoint.api_version is not None:
         summary[gettext("Payload version")] = gettext("Pinned to {version}").format(
@@ -275,7 +276,7 @@ def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
     versions = [
         gettext("{name}: version {version} of {newest}").format(
             name=isolate_bidi(definition.name),
-            version=endpoint.get_sent_version(definition),
+            version=definition.get_sent_version(pinned),
             newest=definition.version,
         )
         for definition in list_versioned_types(endpoint.events)

@@ -90,12 +90,12 @@ def _switch(request: HttpRequest, actor: Actor, endpoint: Endpoint, definition: 
 def _check_version_in_use(
     definition: EventType, expected: set[int], endpoint: Endpoint, state: EndpointState
 ) -> None:
-    if endpoint.get_sent_version(definition) not in expected:
+    if definition.get_sent_version(endpoint.pinned_versions) not in expected:
         raise Conflict("the endpoint's version has changed since the page was loaded")
 
 
 def _build_row(endpoint: Endpoint, definition: EventType) -> _TypeRow:
-    in_use = endpoint.get_sent_version(definition)
+    in_use = definition.get_sent_version(endpoint.pinned_versions)
     available = publish_event_type(definition).available_versions
     versions = []
     for number in sorted({in_use, *available}):

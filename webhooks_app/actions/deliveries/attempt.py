@@ -305,7 +305,7 @@ def _get_tested_type(name: str | None, version: int | None) -> EventType | None:
 def _is_trial(attempt: Attempt, version: int | None) -> bool:
     """Return whether a test has sent another version of its type than the endpoint receives."""
     definition = get_event_type(attempt.event_type)
-    in_use = definition and attempt.endpoint.get_sent_version(definition)
+    in_use = definition and definition.get_sent_version(attempt.endpoint.pinned_versions)
     return version not in (None, in_use)
 
 

@@ -92,11 +92,11 @@ def get_request_warnings(
     """Yield the warnings about the versions that a request has given to a new or an updated endpoint."""
     names_api_version = values.get("api_version") not in (None, LATEST, previous and previous.api_version)
     for definition in list_versioned_types(endpoint.events):
-        version = endpoint.get_sent_version(definition)
+        version = definition.get_sent_version(endpoint.pinned_versions)
         if names_api_version and definition.name not in (values.get(FIELD) or ()):
             yield (
                 "An API version does not identify the versions of the types, so the endpoint receives "
                 f'version {version} of "{definition.name}". To choose another, set event_versions.'
             )
-        if previous and (old_version := previous.get_sent_version(definition)) != version:
+        if previous and (old_version := definition.get_sent_version(previous.pinned_versions)) != version:
             yield from get_switch_warnings(endpoint, definition, old_version, version)

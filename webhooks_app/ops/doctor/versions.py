@@ -59,13 +59,15 @@ def check_converter() -> Iterator[Finding]:
             "endpoints that cannot get events in the version of a type that they are pinned to: "
             f"{len(affected)}, including {', '.join(affected[:MAX_LISTED_ENDPOINTS])}",
             "Set PAYLOAD_CONVERTER, and the waiting deliveries are sent. If the versions are compatible, the "
-            "converter can return its data unchanged.",
+            "converter can return its data unchanged. If a type has never had the pinned version, also run "
+            "webhooks_pin --all --type TYPE --to VERSION --upgrade, which applies to its new events.",
         )
 
 
 def _needs_converter(endpoint: Endpoint) -> bool:
-    return endpoint.pinned_versions is not None and any(
-        endpoint.get_sent_version(definition) != definition.version
+    pinned = endpoint.pinned_versions
+    return pinned is not None and any(
+        definition.get_sent_version(pinned) != definition.version
         for definition in match_event_types(endpoint.events)
     )
 
@@ -98,8 +100,7 @@ def check_ended_versions() -> Iterator[Finding]:
         pinned = endpoint.pinned_versions
         for definition in match_event_types(endpoint.events):
             version = definition.get_sent_version(pinned)
-            is_ignored = version != endpoint.get_sent_version(definition)
-            if is_ignored or definition.lacks_schema(version) or version > definition.version:
+            if definition.lacks_schema(version) or version > definition.version:
                 key = (definition.name, version, definition.version)
                 affected.setdefault(key, []).append(endpoint.public_id)
     for (name, version, newest), public_ids in sorted(affected.items()):

@@ -21,7 +21,15 @@ from tests.support.pipeline.pulling import make_api
 from tests.support.pipeline.receiver import OK, TIMEOUT, reply
 from webhooks_app import broadcast, emit, endpoints
 from webhooks_app.actions.jobs import broadcast as broadcasts
-from webhooks_app.actions.jobs import bulk_retry, recover, recover_all, retry_now, runner, withdraw
+from webhooks_app.actions.jobs import (
+    bulk_retry,
+    recover,
+    recover_all,
+    retry_now,
+    runner,
+    unsubscribe,
+    withdraw,
+)
 from webhooks_app.actions.jobs.job import CLAIM_SECONDS, cancel_job
 from webhooks_app.actions.retention import erase, erase_outbox, erase_steps
 from webhooks_app.management.base import CommandError, run_job
@@ -40,7 +48,7 @@ NO_RETRIES = {"waits": [], "breaker": False}
 @pytest.fixture(autouse=True)
 def _small_batches(monkeypatch, configure, receiver, wait):
     configure(STATIC_HOSTS={"hooks.customer.com": ["127.0.0.1"]}, ALLOW_NETWORKS=["127.0.0.0/8"])
-    for module in (bulk_retry, erase_outbox, recover, retry_now, withdraw):
+    for module in (bulk_retry, erase_outbox, recover, retry_now, unsubscribe, withdraw):
         monkeypatch.setattr(module, "BATCH_SIZE", BATCH_SIZE)
     monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", BATCH_SIZE)
     monkeypatch.setattr(retry_now, "MAX_INLINE_DELIVERIES", 0)
@@ -55,13 +63,13 @@ class Shop:
         self.wait = wait
         self.since = timezone.now()
 
-    def send(self, response=OK, *, is_paused=False, **overrides):
+    def send(self, response=OK, *, is_paused=False, count=COUNT, **overrides):
         self.endpoint = make_endpoint(policy_overrides={**NO_RETRIES, **overrides})
         if is_paused:
             endpoints.pause(self.endpoint)
         self.receiver.always(self.endpoint, response)
         with transaction.atomic():
-            for _ in range(COUNT):
+            for _ in range(count):
                 emit("order.paid", {}, tenant="acme")
         self.wait(seconds=1)
         self.receiver.always(self.endpoint, OK)
@@ -106,6 +114,12 @@ class Shop:
         endpoints.resume(self.endpoint)
         return OutboxEntry.objects.exclude(cancelled_at=None).count
 
+    def unsubscribe(self):
+        self.send(is_paused=True, count=BATCH_SIZE + COUNT)  # The update itself cancels one batch.
+        endpoints.update(self.endpoint, event_types=["order.sent"])
+        endpoints.resume(self.endpoint)
+        return lambda: Delivery.objects.filter(state="cancelled").count() - BATCH_SIZE
+
     def erase(self):
         self.send(is_paused=True)
         erase.erase(OPERATOR, tenant_id="acme")
@@ -126,6 +140,7 @@ KINDS = {
     "hasten": ("retries made due", lambda done: done),
     "broadcast": ("tenants got an event", lambda done: done),
     "withdraw": ("withdrawn", lambda done: COUNT - done),
+    "unsubscribe": ("canceled", lambda done: 0),
     "erase": ("erased", lambda done: 0 if done else COUNT),
     "removal": ("erased", lambda done: 0),
 }
@@ -178,7 +193,7 @@ def test_every_interface_reports_what_happened(shop, read, clock, monkeypatch, k
         done = count_changed()
         response, pages = read(job)
         is_counted = response["total"] is not None
-        assert is_counted or kind == "hasten" or (kind == "broadcast" and not done)
+        assert is_counted or kind in ("hasten", "unsubscribe") or (kind == "broadcast" and not done)
         assert (response["state"], response["wait_reason"]) == (state, wait_reason)
         assert (response["done"], response["skipped"]) == (done, 0)
         assert response["remaining"] == (COUNT - done if is_counted else None)

@@ -20,7 +20,7 @@ from tests.support.pipeline.receiver import OK, reply
 from webhooks_app import emit, endpoints
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.job import cancel_job
-from webhooks_app.actions.jobs.recover import recover
+from webhooks_app.actions.jobs.recover import count_recoverable, recover
 from webhooks_app.models import Delivery, Event, Job
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
@@ -124,7 +124,10 @@ def test_rejected_type_releases_its_ordering_group(receiver, wait):
     assert received(receiver) == ["paid"]
 
 
-def test_failures_of_canceled_deliveries_do_not_disable(receiver, wait):
+@pytest.mark.parametrize("has_job", [False, True])
+def test_failures_of_canceled_deliveries_do_not_disable(request, receiver, wait, has_job):
+    if has_job:
+        request.getfixturevalue("small_batches")
     auto_disable = {"failures": 10, "span": 86_400}
     endpoint = make_endpoint(policy_overrides={"auto_disable": auto_disable})
     receiver.always(endpoint, reject_views)
@@ -140,6 +143,19 @@ def test_failures_of_canceled_deliveries_do_not_disable(receiver, wait):
     wait(seconds=1)
     wait(minutes=1)
     assert states("paid") == [("delivered", "")]
+
+
+@pytest.mark.parametrize("has_job", [False, True])
+def test_failures_of_other_events_still_count(request, receiver, wait, has_job):
+    if has_job:
+        request.getfixturevalue("small_batches")
+    endpoint = make_endpoint()
+    receiver.always(endpoint, reply(500))
+    for kinds in (["viewed"], ["paid"] * 3):
+        publish(*kinds)
+        wait(seconds=1)
+    update(endpoint)
+    assert endpoints.get(endpoint).state.consecutive_failures == 4
 
 
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
@@ -281,6 +297,31 @@ def test_events_can_be_sent_after_subscribing_again(receiver, method):
     assert states() == [("pending", "")]
     run_pipeline()
     assert received(receiver) == ["viewed"]
+
+
+def test_delayed_event_is_recovered_before_its_time(receiver, wait):
+    endpoint = make_endpoint()
+    since = timezone.now() - timedelta(minutes=1)
+    publish("viewed", deliver_at=timezone.now() + timedelta(days=1))
+    update(endpoint)
+    update(endpoint, {"events": ["*"]})
+    assert finished(recover(OPERATOR, endpoint, since=since)).done == 1
+    wait(hours=23)
+    assert received(receiver) == []
+    wait(hours=2)
+    assert received(receiver) == ["viewed"]
+
+
+def test_recovery_leaves_no_debounced_event_to_recover(wait):
+    endpoint = make_endpoint(debounce={"quiet_seconds": 60, "max_seconds": 600})
+    since = timezone.now() - timedelta(minutes=1)
+    publish("viewed", "viewed", subject="order/1")
+    update(endpoint)
+    update(endpoint, {"events": ["*"]})
+    finished(recover(OPERATOR, endpoint, since=since))
+    wait(minutes=5)
+    assert sorted(states()) == [("cancelled", "superseded"), ("delivered", "")]
+    assert count_recoverable(OPERATOR, endpoint, since=since) == 0
 
 
 def test_later_events_need_no_further_query(clock):

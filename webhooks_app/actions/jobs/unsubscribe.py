@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from ...db import transactions
 from ...db.transactions import Tx, open_cursor
-from ...models import Delivery, Endpoint, EndpointState, Job
-from ...pipeline.deliveries.unsubscribed import cancel_unsubscribed
+from ...models import Attempt, Delivery, Endpoint, EndpointState, Job
+from ...pipeline.deliveries.unsubscribed import cancel_unsubscribed, find_unsubscribed
 from ..access.actor import Actor
 from ..deliveries.cancel import select_pending
 from ..endpoints.change import NO_FAILURES, change_state, start_generation
@@ -36,10 +36,19 @@ def apply_narrowing(actor: Actor, endpoint: Endpoint, state: EndpointState) -> C
     if len(pending_ids) > BATCH_SIZE:
         job = start_backlog_job(actor, Job.Kind.UNSUBSCRIBE, endpoint, action="webhook.unsubscribing_begun")
         job_id = job.public_id
-    if (count or job_id) and state.enabled and state.consecutive_failures:
-        # The failures may be those of the canceled deliveries, which must not disable the endpoint.
+    if state.enabled and state.consecutive_failures and _is_last_attempt_unsubscribed(endpoint):
+        # The failures of unwanted events must not disable the endpoint.
         start_generation(actor, endpoint, state, NO_FAILURES, cause="unsubscribed", now=now)
     return Cancellation(count, job_id)
+
+
+def _is_last_attempt_unsubscribed(endpoint: Endpoint) -> bool:
+    # The range and the order make the planner use the (endpoint, id) index.
+    attempts = Attempt.objects.filter(endpoint_id__gte=endpoint.pk, endpoint_id__lte=endpoint.pk)
+    newest_first = attempts.filter(delivery__isnull=False).order_by("-endpoint_id", "-id")
+    delivery_ids = list(newest_first.values_list("delivery_id", flat=True)[:1])
+    with open_cursor() as tx:
+        return bool(find_unsubscribed(tx, endpoint, delivery_ids))
 
 
 class UnsubscribeSteps:

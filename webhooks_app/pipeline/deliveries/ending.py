@@ -40,7 +40,8 @@ _FINISH_DELIVERIES = """
         {created} AS created,
         lane
 """
-# A delivery that is pending only because it was replayed remains a success.
+# A delivery that is pending only because it was replayed remains a success. One that was unsubscribed from
+# can still be recovered, so another reason replaces that one.
 _WITHDRAW_DELIVERIES = """
     UPDATE webhooks_app_delivery
     SET state = CASE WHEN first_delivered_at IS NULL THEN 'cancelled' ELSE 'delivered' END,
@@ -50,7 +51,11 @@ _WITHDRAW_DELIVERIES = """
         lease_token = NULL,
         lease_until = NULL
     WHERE id IN %(ids)s
-        AND (state = 'pending' OR (state IN %(failed_states)s AND first_delivered_at IS NULL))
+        AND (
+            state = 'pending'
+            OR (state IN %(failed_states)s AND first_delivered_at IS NULL)
+            OR (last_error = 'unsubscribed' AND last_error <> %(reason)s)
+        )
         AND (lease_until IS NULL OR lease_until < %(now)s)
     RETURNING
         id AS delivery_id,

@@ -32,12 +32,13 @@ def cancel_unsubscribed(tx: Tx, ids_by_endpoint: Mapping[int, Collection[int]], 
         delivery_id
         for endpoint_id, delivery_ids in ids_by_endpoint.items()
         if delivery_ids
-        for delivery_id in _find_unsubscribed(tx, Endpoint.objects.get(pk=endpoint_id), delivery_ids)
+        for delivery_id in find_unsubscribed(tx, Endpoint.objects.get(pk=endpoint_id), delivery_ids)
     ]
     return withdraw(tx, unsubscribed_ids, now, reason=UNSUBSCRIBED)
 
 
-def _find_unsubscribed(tx: Tx, endpoint: Endpoint, delivery_ids: Collection[int]) -> list[int]:
+def find_unsubscribed(tx: Tx, endpoint: Endpoint, delivery_ids: Collection[int]) -> list[int]:
+    """Return those of an endpoint's deliveries that its subscription excludes, in any state."""
     # Dead letters, test events and gap notices are sent regardless of the subscription.
     rows = Delivery.objects.filter(pk__in=delivery_ids, dead_letter=None)
     ids_by_event = dict(rows.values_list("event_id", "pk"))

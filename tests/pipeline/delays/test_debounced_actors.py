@@ -4,11 +4,15 @@ import json
 from itertools import product
 
 import pytest
+from django.utils import timezone
 
+from tests.support.actions.builders import OPERATOR
+from tests.support.actions.jobs import finished
 from tests.support.pipeline.driving import check_invariants, committed
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import OK, reply
-from webhooks_app import event_context
+from webhooks_app import endpoints, event_context
+from webhooks_app.actions.jobs.recover import recover
 
 pytestmark = [committed, pytest.mark.usefixtures("wait")]
 BURSTS = ["".join(actors) for actors in product("ab-", repeat=3)] + ["abcabc", "baaaaa"]
@@ -74,3 +78,18 @@ def test_kept_event_precedes_a_newer_one_of_another_type(receiver, wait):
     assert list_received(receiver, "b-a") == [0, 1]
     wait(seconds=20)
     assert list_received(receiver, "b-a") == [0, 1, 2]
+
+
+@pytest.mark.parametrize(("has_filter", "expected"), [(True, [0]), (False, [1])])
+def test_only_a_filter_keeps_a_recovered_event_from_being_superseded(receiver, wait, has_filter, expected):
+    endpoint = make_endpoint()
+    since = timezone.now()
+    own_filter = {"context.actor": {"$ne": "a"}} if has_filter else None
+    endpoints.update(endpoint, filter=own_filter, policy_overrides={"waits": []})
+    receiver.script(endpoint, reply(500))
+    for index in range(2):
+        publish("ba", index)
+        wait(seconds=31)
+    finished(recover(OPERATOR, endpoint, since=since))
+    wait(seconds=31)
+    assert list_received(receiver, "ba", 1) == expected

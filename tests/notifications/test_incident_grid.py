@@ -1,5 +1,6 @@
 """The emails that an owner gets over several days, for each fault of a receiver and amount of traffic."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -7,10 +8,12 @@ from django.core import mail
 from django.db.models import Min
 from django.utils import timezone
 
+from tests.portal.layouts import override_templates
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import clock, receiver, wait
 from tests.support.pipeline.receiver import OK, reply
 from webhooks_app import endpoints
+from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Delivery, Incident
 from webhooks_app.notifications.incidents import send_owner_emails
 
@@ -41,13 +44,16 @@ class Shop:
     def __init__(self, receiver, wait, traffic):
         self.endpoint = EndpointFactory(tenant_id="acme", created_at=timezone.now() - timedelta(days=1))
         self.is_down = False
+        self.outage = reply(500)
         self._wait = wait
         self._gap_minutes = TRAFFIC[traffic]
         receiver.always(self.endpoint, self._respond)
         self.emit()
 
     def _respond(self, request):
-        return reply(500) if self.is_down or b"invoice.paid" in request.body else OK
+        if self.is_down:
+            return self.outage
+        return reply(500) if b"invoice.paid" in request.body else OK
 
     def emit(self, event_type="order.paid", count=1):
         emit_for(self.endpoint, count, type=event_type)
@@ -145,6 +151,45 @@ def test_accepted_retry_ends_an_outage_while_others_wait(make_shop):
     shop.wait(minutes=1)
     assert shop.emails == ["failing", "recovered"]
     assert "waiting for a later retry" in mail.outbox[-1].body
+
+
+@pytest.mark.parametrize("outage", [AttemptResult(error="connect"), reply(502)], ids=["connect", "502"])
+def test_first_success_ends_an_outage_of_the_whole_server(make_shop, outage):
+    shop = make_shop("idle")
+    shop.is_down = True
+    shop.outage = outage
+    endpoints.update(shop.endpoint, policy_overrides={"waits": [43_200]})
+    shop.emit()
+    shop.wait(hours=3)
+    shop.is_down = False
+    shop.emit()
+    assert shop.emails == ["failing", "recovered"]
+    assert "waiting for a later retry" in mail.outbox[-1].body
+
+
+def test_missed_email_has_the_cause_of_the_loss(make_shop):
+    shop = make_shop("busy")
+    endpoints.update(shop.endpoint, policy_overrides={"waits": []})
+    shop.emit("invoice.paid")
+    endpoints.update(shop.endpoint, policy_overrides={"waits": [5]})
+    shop.is_down = True
+    shop.outage = reply(429)
+    shop.emit()
+    shop.is_down = False
+    shop.wait(minutes=16)
+    assert shop.emails == ["missed"]
+    assert re.search("^Cause: .*500", mail.outbox[0].body, re.MULTILINE)
+
+
+def test_copied_subject_does_not_announce_a_recovery_for_missed_events(make_shop, settings, tmp_path):
+    subject = '{% if stage == "failing" %}Endpoint is failing{% else %}Endpoint is working again{% endif %}'
+    override_templates(settings, tmp_path, {"email/subject.txt": subject})
+    shop = make_shop("busy")
+    endpoints.update(shop.endpoint, policy_overrides={"waits": []})
+    shop.emit("invoice.paid")
+    shop.emit()
+    shop.wait(minutes=16)
+    assert shop.emails == ["missed"]
 
 
 @pytest.mark.slow

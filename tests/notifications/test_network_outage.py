@@ -133,6 +133,20 @@ def test_failing_proxy(operation, network, serve, authority, status, cause, requ
     assert "Deliveries:" not in alert.body
 
 
+def test_owners_are_not_blamed_for_the_events_that_an_outage_has_lost(operation, respond):
+    customers = operation.add_working(3, policy_overrides={"waits": []})
+    respond(customers, DNS)
+    operation.run(HOUR, step=20, busy=customers)
+    respond(customers, OK)
+    operation.run(40, step=20, busy=customers)
+    assert operation.emailed == []
+    respond(customers[:1], reply(500))
+    operation.run(1, busy=customers)
+    [email] = [message for message in mail.outbox if message not in operation.alerts]
+    assert "Missed events: 4" in email.body
+    assert "Cause:" not in email.body
+
+
 def test_one_customer_with_many_dead_endpoints(operation, respond):
     operation.add_working(3)
     dead = operation.add_working(6, tenant_id="acme", **disable_after(3, 30))

@@ -143,12 +143,16 @@ def choose_retry_part(
     More requests do not help a receiver that is down. A FIFO endpoint's batch is halved regardless, which
     adds only a few requests, because only the first batch is retried.
     """
-    may_be_down = result.error in OUTAGE_ERRORS or result.http_status in OUTAGE_STATUSES
-    if is_fifo or not may_be_down or consecutive_failures < OUTAGE_FAILURES:
+    if is_fifo or not may_be_down(result) or consecutive_failures < OUTAGE_FAILURES:
         return membership.get_half()
     if consecutive_failures < OUTAGE_FAILURES + OUTAGE_SAMPLES and membership.position == 0:
         return membership.id
     return None
+
+
+def may_be_down(result: AttemptResult) -> bool:
+    """Return whether a failure is typical of a receiver that is down, whichever event it is sent."""
+    return result.error in OUTAGE_ERRORS or result.http_status in OUTAGE_STATUSES
 
 
 def align_jitter(policy: Policy, *, step: int, failed_at: float, phase: float) -> float:

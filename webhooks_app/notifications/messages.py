@@ -100,8 +100,10 @@ def build_message(
             "pending_text": format_capped_count(account.pending),
             "has_more_pending": account.has_more_pending,
         }
+        # A project's copy of `subject.txt` can treat any stage that it does not know as a recovery.
+        subject = _render_text("missed_subject" if stage is Stage.MISSED else "subject", context)
         message = EmailMultiAlternatives(
-            subject=" ".join(_render_text("subject", context).split()),
+            subject=" ".join(subject.split()),
             body=_render_text(stage, context).strip() + "\n",
             to=list(contact.emails),
             headers={"Auto-Submitted": "auto-generated"},

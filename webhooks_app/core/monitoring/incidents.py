@@ -48,6 +48,8 @@ class EndpointCondition:
     working_at: datetime | None
     # Whether this is a pull endpoint that no consumer polls.
     is_not_polled: bool = False
+    # Whether the reported failure was that of the whole receiver, and not of particular events.
+    was_down: bool = False
     # Whether any delivery waits for a retry.
     has_retries: bool = False
     # Whether the receiver has accepted an event that had failed, since the last stage was reported.
@@ -98,9 +100,8 @@ def _get_next_stage(
         return None if notified_stage == Stage.NOT_POLLED else Stage.NOT_POLLED
     if condition.working_at and condition.working_at > started_at:
         # In the later stages, the receiver accepted nothing for a long time, so any success shows a repair.
-        is_repaired = (
-            notified_stage != Stage.FAILING or condition.has_accepted_retry or not condition.has_retries
-        )
+        was_down = condition.was_down or notified_stage != Stage.FAILING
+        is_repaired = was_down or condition.has_accepted_retry or not condition.has_retries
         return Stage.RECOVERED if notified_stage and is_repaired else None
     if since := condition.auto_disabled_at:
         stage = Stage.DISABLED

@@ -8,6 +8,10 @@ from types import ModuleType
 from uuid import UUID
 
 import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.auth import alogin
+from django.contrib.auth.models import User
+from django.http import HttpResponse
 from django.urls import path
 from rest_framework.authentication import BaseAuthentication
 from rest_framework.decorators import api_view, authentication_classes, permission_classes
@@ -15,6 +19,8 @@ from rest_framework.response import Response
 
 from tests.support.manual import DOCS, find_example, read_payloads
 from tests.support.pipeline.factories import EndpointFactory
+from webhooks_app import aemit, connect_model
+from webhooks_app.testing import captured_events
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 URLS = """
@@ -57,6 +63,35 @@ def test_integration_filters_its_own_writes(shop, run_example, start_app, *, cus
     contexts = [json.loads(request.body)["context"] for request in receiver.requests]
     assert [context.get("actor") for context in contexts] == [f"user:{customer.pk}", None]
     assert len({UUID(context["request_id"]) for context in contexts}) == 2
+
+
+def test_async_login_of_a_connected_user(shop, run_example, settings, async_client, customer):
+    async def log_in(request):
+        await alogin(request, customer, backend="django.contrib.auth.backends.ModelBackend")
+        return HttpResponse()
+
+    async def rename(request):
+        await User.objects.aupdate(first_name="Jo")
+        await aemit("user.renamed", {})
+        return HttpResponse()
+
+    connect_model(User, serializer=lambda user: {"name": user.first_name}, events={"updated": "user.updated"})
+    run_example("howto/context.md", "# shop/middleware.py")
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, "shop.middleware.event_context_middleware"]
+    urls = ModuleType("urls")
+    urls.urlpatterns = [path("login", log_in), path("rename", rename)]
+    settings.ROOT_URLCONF = urls
+    with captured_events() as events:
+        for url in ("/login", "/rename"):
+            assert async_to_sync(async_client.post)(url).status_code == 200
+        async_to_sync(aemit)("day.ended", {})
+    actor = f"user:{customer.pk}"
+    assert [(event.type, event.context.get("actor")) for event in events] == [
+        ("user.updated", actor),
+        ("user.updated", actor),
+        ("user.renamed", actor),
+        ("day.ended", None),
+    ]
 
 
 class Project:

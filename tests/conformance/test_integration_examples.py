@@ -16,6 +16,7 @@ from tests.conformance.driving import SECRET
 from tests.support.brokers.pubsub import make_key_file
 from webhooks_app import endpoints, event_types
 from webhooks_app.models import Endpoint, Tenant
+from webhooks_app.testing import receive
 
 pytestmark = pytest.mark.django_db
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
@@ -148,5 +149,6 @@ def test_provider_handler_marks_the_order_as_paid(shop, monkeypatch):
     monkeypatch.setitem(sys.modules, "shop.models", SimpleNamespace(Order=SimpleNamespace(objects=orders)))
     shop["__package__"] = "shop"
     exec("\n".join(read_examples("receive-from-providers.md", "paid(")), shop)
+    receive("stripe", {"id": "evt_1", "type": "invoice.paid", "data": {"object": {"id": "in_1"}}})
     orders.filter.assert_called_once_with(invoice="in_1")
     orders.filter.return_value.update.assert_called_once_with(paid=True)

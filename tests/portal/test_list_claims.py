@@ -44,14 +44,14 @@ def test_unfinished_search_does_not_promise_older_rows(create, portal, monkeypat
     assert "No older matches The search is complete." in text
 
 
-def test_settings_say_that_held_events_are_still_sent(create, receiver, portal, admin_client):
+def test_settings_say_that_excluded_events_are_canceled(create, receiver, portal, admin_client):
     endpoint = endpoints.pause(create())
-    ids = send(2)
-    note = "Events that are already waiting or held are still sent."
+    send(2)
+    note = "Waiting or held events that no longer match after a change are canceled."
     assert note in text_of(portal.get(f"/portal/{endpoint.public_id}/settings/"))
     assert note in text_of(admin_client.get(settings_url(endpoint.pk)))
     assert note not in text_of(portal.get("/portal/add/"))
     endpoints.update(endpoint, event_types=["invoice.*"], filter={"data.total": 1})
     endpoints.resume(endpoint)
     work()
-    assert list_received(receiver) == sorted(ids)
+    assert list_received(receiver) == []

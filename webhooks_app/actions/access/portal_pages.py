@@ -24,7 +24,7 @@ PAGE_NAMES: Final = frozenset(
     {
         *("webhooks", "add", "deliveries", "delivery", "events", "security", "tested", "recovery"),
         *("webhook", "settings", "secret", "recover", "replay", "missed", "consumer"),
-        *("backfill", "backfill_progress"),
+        *("backfill", "backfill_progress", "versions"),
     }
 )
 _RELATIVE_PATH: Final = re.compile(r"(?:[A-Za-z0-9_-]+/)*")

@@ -68,7 +68,7 @@ def test_list_event_types(mine: Api) -> None:
     assert mine.get("/event-types").json() == {"data": []}
     event_type("order.paid", description="Paid.", example={"total": "1.00"})
     event_type("message.received", permission="messages:read")
-    rest = {"title": "", "version": 1, "schema": None, "personal": []}
+    rest = {"title": "", "version": 1, "versions": [1], "schema": None, "personal": []}
     assert mine.get("/event-types").json()["data"] == [
         {
             "name": "message.received",

@@ -126,6 +126,7 @@ def test_delivery_waits_for_a_missing_converter(product, subscribe, kind):
 
 
 @pytest.mark.parametrize(("pin", "emitted"), [(1, 2), (2, 1)])
+@pytest.mark.slow
 def test_operator_is_notified_while_other_types_are_delivered(product, subscribe, pin, emitted):
     deploy(pin, product)
     receive = subscribe("single", api_version="latest")
@@ -170,6 +171,7 @@ def test_new_api_version_alone_needs_no_converter(product, subscribe):
 
 @pytest.mark.parametrize("kind", ["single", "batch", "pull"])
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
+@pytest.mark.slow
 def test_wait_outlasts_the_retry_window(product, subscribe, kind, ordering):
     receive = subscribe(kind, api_version="latest", ordering=ordering, policy_overrides={"window": 7_200})
     deploy(2, product, PAYLOAD_CONVERTER=None)
@@ -194,6 +196,7 @@ def test_wait_ends_with_the_time_to_live(product, subscribe):
 
 @pytest.mark.parametrize("kind", ["single", "batch", "pull"])
 @pytest.mark.parametrize("queued_by", ["fan-out", "fan-out while paused", "replay"])
+@pytest.mark.slow
 def test_filter_is_applied_once_the_event_can_be_converted(product, subscribe, clock, kind, queued_by):
     receive = subscribe(kind, api_version="latest", filter={"data.total": OLD["total"]})
     endpoint = Endpoint.objects.get()

@@ -47,7 +47,7 @@ def add_tag(order, mark):
 WRITES = (save, update, add_line, add_tag)
 
 
-@pytest.mark.parametrize("emits_early", [False, True])
+@pytest.mark.parametrize("emits_early", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("options", [{}, pytest.param({"only_if_changed": True}, marks=pytest.mark.slow)])
 def test_event_of_an_actor_has_no_new_change_of_another(tables, options, emits_early):
     """Each write adds a mark to the data, which starts with the letter of its actor."""

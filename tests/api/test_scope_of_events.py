@@ -10,7 +10,7 @@ from tests.support.pipeline.factories import EndpointFactory
 from tests.support.pipeline.fixtures import clock, receiver, wait
 from webhooks_app import emit, endpoints
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.models import Event, OutboxEntry
+from webhooks_app.models import Endpoint, Event, OutboxEntry
 from webhooks_app.worker.jobs import run_jobs
 
 __all__ = ["clock", "receiver", "wait"]
@@ -81,8 +81,8 @@ def test_endpoint_that_can_still_get_the_event_prevents_canceling(api, wait, cha
         endpoints.update(endpoint.public_id, enabled=False)
     event_id = create_delayed_event(api, "project")
     wait(seconds=0)
-    if change == "unsubscribed after":
-        endpoints.update(endpoint.public_id, event_types=["invoice.*"])
+    if change == "unsubscribed after":  # A job has yet to cancel the delivery.
+        Endpoint.objects.update(events=["invoice.*"])
     assert api("tenant:a").post(f"/events/{event_id}/cancel").status_code == 403
 
 

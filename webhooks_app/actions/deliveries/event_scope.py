@@ -81,7 +81,7 @@ def _has_subscriber_outside(scope: str, event: Event | Draft) -> bool:
 
 
 def _find_deliveries_outside(actor: Actor, event: Event) -> QuerySet[Delivery]:
-    """An endpoint keeps a pending delivery when it unsubscribes, and can get one through a replay."""
+    """An endpoint can have a pending delivery that its subscription excludes, such as a dead letter."""
     if event.pk is None:
         return Delivery.objects.none()
     with_copies = Event.objects.filter(Q(pk=event.pk) | Q(replay_of=event.pk))

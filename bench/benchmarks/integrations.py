@@ -77,7 +77,7 @@ def _prepare_calls(count: int, url: str) -> dict[str, tuple[Call, Call]]:
     subscriptions = ([sample.TYPE, "item.created"], [sample.TYPE])
     return {
         "narrow_python": (
-            lambda: [endpoints.update(backlogged, events=events) for events in subscriptions][-1],
+            lambda: [endpoints.update(backlogged, event_types=events) for events in subscriptions][-1],
             lambda: [plain_integrations.save("crm", str(events)) for events in subscriptions][-1],
         ),
         "narrow_api": (

@@ -73,6 +73,22 @@ _CLAIM_CALL: Final = f"""
 _DELETE_CALLS: Final = "DELETE FROM webhooks_app_listenercall WHERE id IN %(ids)s"
 
 
+class _ClaimedRow(NamedTuple):
+    """A result of `_CLAIM_CALL`. If the event rules the call out, all of its columns are None."""
+
+    key: int
+    attempt: int
+    event_id: str
+    endpoint_count: int
+    type: str | None
+    tenant_id: str | None
+    identity_id: str | None
+    subject: str | None
+    environment: str
+    outbox_alias: str
+    outbox_id: int
+
+
 class Call(NamedTuple):
     """A call that this process has claimed."""
 
@@ -158,13 +174,13 @@ class CallQueue:
             results = self._delete_and_claim(keys, idle, may_repeat=not _has_repeat(started))
             keys = []
             for listener, rows in zip(idle, results, strict=True):
-                row = next(iter(rows), None)
-                if not self._searches[listener.name].move_on(row and row[0]):
+                row = next(map(_ClaimedRow._make, rows), None)
+                if not self._searches[listener.name].move_on(row.key if row else None):
                     del self._searches[listener.name]
                 if row is None:
                     continue
                 if (call := _build_call(listener, row)) is None:
-                    keys.append(row[0])
+                    keys.append(row.key)
                 elif call.attempt > 1 and _has_repeat(started):
                     release_claim(call)
                 else:
@@ -204,23 +220,21 @@ def _has_repeat(calls: Iterable[Call]) -> bool:
     return any(call.attempt > 1 for call in calls)
 
 
-def _build_call(listener: Registration, row: Any) -> Call | None:
+def _build_call(listener: Registration, row: _ClaimedRow) -> Call | None:
     """Return None if the event rules the call out."""
-    key, attempt, event_id, endpoint_count, *columns = row
-    event_type, tenant_id, identity_id, subject, environment, outbox_alias, outbox_id = columns
-    if event_type is None:
+    if row.type is None:
         return None
     event = FannedOut(
-        event_id=event_id,
-        type=event_type,
-        tenant_id=tenant_id,
-        identity_id=identity_id,
-        subject=subject,
-        environment=environment,
-        webhooks=endpoint_count,
-        _outbox_location=(outbox_alias, outbox_id),
+        event_id=row.event_id,
+        type=row.type,
+        tenant_id=row.tenant_id,
+        identity_id=row.identity_id,
+        subject=row.subject,
+        environment=row.environment,
+        webhooks=row.endpoint_count,
+        _outbox_location=(row.outbox_alias, row.outbox_id),
     )
-    return Call(key, attempt, listener, event)
+    return Call(row.key, row.attempt, listener, event)
 
 
 def make_calls() -> None:

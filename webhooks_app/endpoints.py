@@ -279,7 +279,7 @@ def nack(
 ) -> Sequence[str]:
     """Report that pulled messages have failed, and return the lease IDs that this call has ended.
 
-    The events follow the retry schedule, and their deliveries' pages show the reason.
+    The events follow the retry schedule, and the page of a single message's delivery shows the reason.
     """
     return report_failures(actor, get(endpoint, actor=actor), to_plain_value(lease_ids), reason=reason)
 

@@ -6,14 +6,14 @@ from types import EllipsisType
 from typing import Any, Final
 from uuid import UUID
 
-from django.db import connections, transaction
+from django.db import connections, router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.manager import BaseManager
 from django.utils import timezone
 
 from .actions.access.actor import Actor
 from .actions.python_caller import SYSTEM_ACTOR, Reference, resolve_id_argument
-from .actions.retention.erase import check_request, describe_job, set_cutoff
+from .actions.retention.erase import check_request, check_tenant, describe_job, set_cutoff
 from .actions.retention.erase_progress import AT_COMMIT
 from .conf import current
 from .connect.collectors import get_deleted_pk
@@ -24,7 +24,6 @@ from .pipeline import publisher
 from .pipeline.emitting.broadcasts import BROADCAST_TYPE
 from .pipeline.emitting.emit import Draft, append_to_outbox
 from .pipeline.emitting.erasures import ERASURE_KEY, store_erasure
-from .pipeline.emitting.sequences import equivalent_kinds
 
 __all__ = ["erase_events"]
 
@@ -46,6 +45,7 @@ def erase_events(
     identity: Reference | EllipsisType = ...,
     subject: Reference | EllipsisType = ...,
     channel: Reference | EllipsisType = ...,
+    all_tenants: bool = False,
     using: str | None = None,
     actor: Actor = SYSTEM_ACTOR,
 ) -> str | None:
@@ -57,6 +57,8 @@ def erase_events(
     Args:
         owner: A model instance, a pair `(kind, id)`, or a list of those. Their rows can have been deleted.
         event_id: An event's ID, or a list of IDs.
+        tenant: This is required, unless another argument consists of model instances or generated event IDs.
+        all_tenants: Whether to erase the matching events of all tenants instead, and those without a tenant.
         using: The database whose transaction decides. By default, it is the database of `emit()`, unless
             only another one is in a transaction.
 
@@ -64,8 +66,7 @@ def erase_events(
         The ID of the job, or None if a list is empty, so that there is nothing to erase.
 
     Raises:
-        InvalidRequest: No argument selects events, one is invalid, or `tenant` is missing while
-            django-tenants has activated a tenant's schema.
+        InvalidRequest: No argument selects events, one is invalid, or `tenant` is missing.
         PermissionDenied: The actor lacks `events:erase`, or the tenant is outside its scope.
     """
     references = {"tenant_id": tenant, "identity_id": identity, "subject": subject, "channel": channel}
@@ -74,17 +75,20 @@ def erase_events(
         for name, value in references.items()
         if value is not ...
     }
+    names_rows = any(_is_unique_row(value) for value in references.values())
     if owner is not ...:
         owners = [owner] if _is_pair(owner) else _to_list("owner", owner)
-        arguments["owners"] = sorted({pair for item in owners for pair in _resolve_owner(item)})
+        arguments["owners"] = sorted(set(map(_resolve_owner, owners)))
+        names_rows |= all(map(_is_unique_row, owners))
     if event_id is not ...:
         arguments["event_ids"] = [_resolve_event_id(item) for item in _to_list("event_id", event_id)]
-    if tenant is ... and any(map(get_active_schema, connections)):
+    if tenant is ... and not all_tenants and any(map(get_active_schema, connections)):
         raise InvalidRequest([("tenant", "is required in a tenant's schema, because others reuse its IDs")])
     if [] in arguments.values():
         return None
     try:
         criteria = check_request(actor, arguments)
+        check_tenant(criteria, all_tenants=all_tenants, names_rows=names_rows)
     except InvalidRequest as error:
         errors = [(_ARGUMENTS_BY_CRITERION.get(name, name), message) for name, message in error.errors]
         raise InvalidRequest(errors) from None
@@ -104,15 +108,21 @@ def _is_pair(value: object) -> bool:
     return isinstance(value, tuple) and len(value) == 2 and isinstance(value[0], str)
 
 
-def _resolve_owner(value: Any) -> list[tuple[str, str]]:
-    """Return each kind under which `emit()` can have stored an owner, with the owner's ID."""
+def _is_unique_row(value: object) -> bool:
+    """With a database for each customer, several rows can have the same primary key."""
+    if not isinstance(value, Model):
+        return False
+    aliases = current().OUTBOX_DATABASES
+    return sum(router.allow_migrate_model(alias, value._meta.model) for alias in aliases) < 2
+
+
+def _resolve_owner(value: Any) -> tuple[str, str]:
+    """Return the kind and the ID. The kind of an instance is its model's label."""
     if _is_pair(value):
-        return [(_resolve_id("owner", value[0]), _resolve_id("owner", value[1]))]
+        return _resolve_id("owner", value[0]), _resolve_id("owner", value[1])
     if not isinstance(value, Model):
         raise InvalidRequest([("owner", "must be a model instance, a pair (kind, id) or a list of those")])
-    model = value._meta.concrete_model or value._meta.model
-    kinds = {str(model._meta.model_name), *equivalent_kinds(model)}
-    return [(kind, _resolve_id("owner", value)) for kind in kinds]
+    return value._meta.label_lower, _resolve_id("owner", value)
 
 
 def _resolve_event_id(value: object) -> str:

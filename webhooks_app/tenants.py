@@ -21,7 +21,8 @@ from .actions.access.portal_links import revoke_link
 from .actions.endpoints.fields import ErrorCollector, clean_text
 from .actions.endpoints.lifecycle import delete_endpoint
 from .actions.python_caller import SYSTEM_ACTOR, Reference, resolve_id_argument
-from .actions.retention.erase import erase, try_to_count
+from .actions.retention.erase import erase
+from .actions.retention.erase_count import try_to_count
 from .actions.retention.erase_events import withdraw_pending
 from .conf import current
 from .events import write_waiting_events
@@ -115,12 +116,13 @@ def preview_removal(tenant: Reference, *, actor: Actor) -> dict[str, int | None]
     `payloads` is None if counting takes too long.
     """
     tenant_id = _check_request(actor, tenant)
+    count = try_to_count({"tenant_id": tenant_id})
     return {
         "api_keys": _select_keys(tenant_id).count(),
         "portal_links": _select_links(tenant_id).count(),
         "topic_subscriptions": _select_subscriptions(tenant_id).count(),
         "endpoints": _select_endpoints(tenant_id).count(),
-        "payloads": try_to_count({"tenant_id": tenant_id}),
+        "payloads": count.payloads if count else None,
     }
 
 

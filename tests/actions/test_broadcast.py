@@ -345,7 +345,8 @@ def test_database_outage_postpones_the_job(subscribed, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "stop", [lambda job: cancel_job(OPERATOR, job), lambda job: erase(OPERATOR, channel="eu")]
+    "stop",
+    [lambda job: cancel_job(OPERATOR, job), lambda job: erase(OPERATOR, channel="eu", all_tenants=True)],
 )
 def test_cancellation_and_erasure_remove_the_payload(subscribed, stop):
     job = one_batch(start({"name": "Private"}, channels=["eu"], event_id="terms"))
@@ -400,7 +401,7 @@ def test_stall_is_reported_while_other_platform_jobs_make_progress(subscribed):
     long_ago = timezone.now() - timedelta(hours=1)
     retry_at = timezone.now() + timedelta(minutes=1)
     Job.objects.update(created_at=long_ago, progress_at=long_ago, claimed_until=retry_at)
-    assert finished(erase(OPERATOR, subject="order/7")).state == "succeeded"
+    assert finished(erase(OPERATOR, subject="order/7", all_tenants=True)).state == "succeeded"
     [finding] = check_jobs()
     assert f"{job.public_id} has made no progress" in finding.message
 

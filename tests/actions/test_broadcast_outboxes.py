@@ -187,7 +187,7 @@ def test_events_and_broadcasts_of_one_transaction_keep_their_order():
 def test_erasure_cancels_a_broadcast_that_is_still_in_the_outbox():
     erased = commit({"name": "Private"}, channels=["eu"])
     commit(channels=["us"])
-    erasure = erase(OPERATOR, channel="eu")
+    erasure = erase(OPERATOR, channel="eu", all_tenants=True)
     assert run() == SENT
     job = Job.objects.get(public_id=erased.job_id)
     assert (finished(erasure).state, job.state, job.payload) == ("succeeded", "cancelled", None)

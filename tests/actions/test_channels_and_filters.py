@@ -95,7 +95,7 @@ def test_erasure_by_channel(create):
     erased = record({"total": 100}, channels=["us", "eu"])
     inline.fan_out()
     record(channels=["eu"])
-    call_command("webhooks_erase", channel="eu", yes=True)
+    call_command("webhooks_erase", channel="eu", all_tenants=True, yes=True)
     assert [entry.event_id for entry in OutboxEntry.objects.all()] == [kept]
     assert "channel" not in Job.objects.get().params
     endpoint = create(filter=LARGE)
@@ -252,7 +252,7 @@ def test_filter_applies_to_a_large_batch(create):
 def test_stored_erasure_with_a_prefix_in_its_cutoff_is_run(db):
     kept = record(channels=["us"])
     record(channels=["eu"])
-    job = erase(OPERATOR, channel="eu")
+    job = erase(OPERATOR, channel="eu", all_tenants=True)
     Job.objects.update(params={**job.params, "before": f"channel:{job.params['before']}"})
     inline.run_jobs()
     assert [entry.event_id for entry in OutboxEntry.objects.all()] == [kept]

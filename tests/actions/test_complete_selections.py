@@ -232,6 +232,9 @@ def test_erasure(history, criteria):
     others = list_payloads(~Q(**criteria))
     assert all(list_payloads(Q(**criteria)))
 
-    assert finished(erasure.erase(OPERATOR, **criteria)).state == "succeeded"
+    assert (
+        finished(erasure.erase(OPERATOR, **criteria, all_tenants="tenant_id" not in criteria)).state
+        == "succeeded"
+    )
 
     assert list_payloads(Q()) == others

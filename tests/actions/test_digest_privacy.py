@@ -102,7 +102,7 @@ def test_removed_payload_cannot_be_guessed(way: str, api: Api, receiver: Receive
     assert guessed(texts) == signed() == {RIGHT}, "a digest beside the body tells nothing more"
     Attempt.objects.update(reply_body=request.body, reply_headers=[["X-You-Sent", RIGHT]])
     if way == "erase":
-        finished(erase(OPERATOR, identity_id="ann"))
+        finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     else:
         Event.objects.update(occurred_at=timezone.now() - timedelta(days=31))
         prune()
@@ -110,7 +110,7 @@ def test_removed_payload_cannot_be_guessed(way: str, api: Api, receiver: Receive
     assert Attempt.objects.exists()
     assert guessed(texts) == signed() == set()
     if way == "prune":  # Responses outlive the payload, and an erasure must still find them.
-        finished(erase(OPERATOR, identity_id="ann"))
+        finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert not any(RIGHT.encode() in rows for rows in tables().values()), "a receiver had sent it back"
 
 

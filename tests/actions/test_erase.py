@@ -55,7 +55,7 @@ def test_payloads_are_removed_from_every_table():
     )
     other = personal(identity_id="bob")
     assert canaries() == 5
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 3, 3, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 3, 3, 0)
     assert canaries() == 1
     assert OutboxEntry.objects.get().pk == other.outbox_id
     attempt.refresh_from_db()
@@ -77,7 +77,7 @@ def test_pending_deliveries_finish_and_in_flight_requests_are_awaited():
         received.append((values["event_id"], values["state"], values["error"]))
 
     delivery_ended.connect(listen)
-    job = erase(OPERATOR, subject="order/1")
+    job = erase(OPERATOR, subject="order/1", all_tenants=True)
     try:
         finished(job)
     finally:
@@ -108,9 +108,9 @@ def test_all_labels_must_match():
 
 def test_erasure_is_idempotent():
     make_delivery(make_endpoint(), personal(identity_id="ann"))
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 1, 1, 0)
     before = list(Delivery.objects.values())
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 0, 0, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 0, 0, 0)
     assert list(Delivery.objects.values()) == before
 
 
@@ -119,7 +119,7 @@ def test_job_recovers_from_a_crash_between_databases(monkeypatch):
     events = [personal(identity_id="ann") for _ in range(5)]
     for event in events:
         make_delivery(make_endpoint(), event)
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     one_batch(job)
 
     def die(*_, **__):
@@ -141,7 +141,7 @@ def test_an_event_for_very_many_endpoints_has_a_batch_of_its_own(monkeypatch):
         event = personal(identity_id="ann")
         for _ in range(number):
             make_delivery(make_endpoint(), event)
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     assert [one_batch(job).done for _ in range(2)] == [1, 2]
     assert counts(finished(job)) == ("succeeded", 3, 3, 0)
 
@@ -151,13 +151,13 @@ def test_deliveries_of_deleted_endpoints_do_not_block_erasure():
     make_delivery(row, personal(identity_id="ann"), **leased())
     delete_endpoint(OPERATOR, row)
     Delivery.objects.update(lease_until=timezone.now() - DAY)
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 1, 1, 0)
     assert Delivery.objects.get().state == CANCELLED
 
 
 def test_finished_job_clears_its_criteria():
     personal(identity_id="ann-canary")
-    job = erase(OPERATOR, identity_id="ann-canary")
+    job = erase(OPERATOR, identity_id="ann-canary", all_tenants=True)
     assert finished(job).params == {}
     assert (job.tenant_id, job.partner_id) == (None, None)
     entry = AuditEntry.objects.latest("id")
@@ -188,7 +188,7 @@ def test_platform_keys_can_view_but_not_cancel_the_job():
 
 def test_failed_job_clears_its_criteria(monkeypatch):
     personal(identity_id="ann-canary")
-    job = erase(OPERATOR, identity_id="ann-canary")
+    job = erase(OPERATOR, identity_id="ann-canary", all_tenants=True)
 
     def fail(*_: object) -> None:
         raise ValueError("a slip")
@@ -201,7 +201,7 @@ def test_replay_skips_erased_events():
     row, event = make_endpoint(), personal(identity_id="ann")
     make_delivery(row, event, state=DELIVERED)
     assert replay(OPERATOR, row, event_ids=[event.public_id]).queued == 1
-    finished(erase(OPERATOR, identity_id="ann"))
+    finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert replay(OPERATOR, row, event_ids=[event.public_id]).queued == 0
 
 
@@ -211,7 +211,7 @@ def test_responses_are_erased_when_the_payload_is_already_gone():
     Attempt.objects.filter(pk=attempt.pk).update(reply_body=CANARY)
     OutboxEntry.objects.all().delete()
     Event.objects.update(outbox_alias=None, outbox_id=None)
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 0, 0, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 0, 0, 0)
     assert canaries() == 0
 
 
@@ -241,5 +241,5 @@ def test_event_erased_before_fan_out_is_never_sent():
     make_endpoint()
     with transaction.atomic():
         emit("order.paid", {"a": 1}, tenant="acme", identity="ann")
-    finished(erase(OPERATOR, identity_id="ann"))
+    finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert not OutboxEntry.objects.exists()

@@ -73,7 +73,7 @@ def assert_nothing_is_half_erased(job):
 
 @pytest.mark.parametrize("criteria", SELECTIONS)
 def test_running_job_counts_exactly(criteria):
-    job = erase(OPERATOR, **criteria)
+    job = erase(OPERATOR, **criteria, all_tenants="tenant_id" not in criteria)
     while job.state in ACTIVE_STATES:
         assert_nothing_is_half_erased(one_batch(job))
     assert counts(job) == ("succeeded", TOTAL, TOTAL, 0)
@@ -101,7 +101,7 @@ def test_job_that_is_canceled_during_a_batch_counts_exactly(monkeypatch, batches
 @pytest.mark.parametrize("criteria", SELECTIONS[:3])
 def test_job_that_is_killed_again_and_again_counts_exactly(criteria):
     """Each worker runs one more statement than the last one before it dies."""
-    job = erase(OPERATOR, **criteria)
+    job = erase(OPERATOR, **criteria, all_tenants="tenant_id" not in criteria)
     for lifetime in itertools.count(1):
         statements = itertools.count()
 
@@ -128,10 +128,15 @@ def test_entry_of_a_partly_fanned_out_event_is_counted_once():
     Event.objects.update(fanned_out_at=None)
     for alias in ALIASES:
         OutboxEntry.objects.using(alias).update(dispatched_at=None)
-    assert counts(gone_on(erase(OPERATOR, identity_id="ann"))) == ("succeeded", TOTAL, TOTAL, 0)
+    assert counts(gone_on(erase(OPERATOR, identity_id="ann", all_tenants=True))) == (
+        "succeeded",
+        TOTAL,
+        TOTAL,
+        0,
+    )
 
 
 def test_job_without_criteria_erases_nothing():
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     Job.objects.update(params={})
     assert (gone_on(job).state, count_payloads()) == ("failed", TOTAL)

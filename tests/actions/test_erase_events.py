@@ -109,7 +109,8 @@ def test_dump_has_the_markers_of_everyone_else(receiver, selection):
     assert all(before.values())
     assert "default.webhooks_app_attempt.reply_body" in before["marker-of-ann-sent-second"]
 
-    job_id = erase_events(**selection or {"event_id": ids["ann"]})
+    selection = selection or {"event_id": ids["ann"]}
+    job_id = erase_events(**selection, all_tenants=selection.keys().isdisjoint({"tenant", "event_id"}))
     finish_jobs()
 
     assert find_markers(markers) == {
@@ -130,7 +131,7 @@ def test_erasure_follows_the_transaction(network, alias, has_outbox, commits):
         network(OUTBOX_DATABASES=["default"])
     emit_about("ann", "earlier")
     with transaction.atomic(using=alias):
-        erase_events(owner=("order", 7))
+        erase_events(owner=("order", 7), tenant="acme")
         if has_outbox:
             emit_about("ann", "after-the-call", using=alias)
         transaction.set_rollback(not commits, using=alias)
@@ -153,9 +154,9 @@ def test_erasure_follows_the_transaction(network, alias, has_outbox, commits):
 def test_request_survives_a_crash_after_the_commit(alias):
     emit_about("ann", using=alias)
     with transaction.atomic(using=alias):
-        erase_events(identity=7)
+        erase_events(identity=7, tenant="acme")
         connections[alias].run_on_commit.clear()
-    erase_events(channel="other")  # It reads the broadcasts that wait in an outbox.
+    erase_events(channel="other", all_tenants=True)  # It reads the broadcasts that wait in an outbox.
     inline.fan_out()
     finish_jobs()
     assert not find_in_databases("marker-of-ann")
@@ -166,7 +167,7 @@ def test_rollback_keeps_the_broadcasts_of_a_channel():
         broadcast("terms.updated", {}, channels=["a"])
     for commits, state in ((False, "queued"), (True, "cancelled")):
         with transaction.atomic(using="second"):
-            erase_events(channel="a")
+            erase_events(channel="a", all_tenants=True)
             transaction.set_rollback(not commits, using="second")
         assert Job.objects.get(kind="broadcast").state == state
 
@@ -177,7 +178,7 @@ def test_call_reads_no_events():
     inline.fan_out()
     emit_about("ann")
     with CaptureQueriesContext(connections["default"]) as queries:
-        erase_events(owner=[("order", number) for number in range(MAX_OWNERS)])
+        erase_events(owner=[("order", number) for number in range(MAX_OWNERS)], all_tenants=True)
     assert not [query for query in queries if "_event" in query["sql"] or "_outboxentry" in query["sql"]]
     finish_jobs()
     assert OutboxEntry.objects.get().owner_kind == "invoice"

@@ -10,7 +10,8 @@ from tests.support.actions.builders import OPERATOR, make_attempt, make_delivery
 from tests.support.actions.erasing import CANARY, canaries, copy_of, personal, waiting_entry
 from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.retention import erase_outbox
-from webhooks_app.actions.retention.erase import count_erasable, erase
+from webhooks_app.actions.retention.erase import erase
+from webhooks_app.actions.retention.erase_count import count_matches
 from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, format_error
 from webhooks_app.actions.retention.erase_progress import ErasureProgress
 from webhooks_app.core.states import CANCELLED, DELIVERED
@@ -52,8 +53,8 @@ def test_undispatched_entries_are_deleted_in_batches(monkeypatch):
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
-    assert count_erasable(OPERATOR, identity_id="ann") == 5
-    job = erase(OPERATOR, identity_id="ann")
+    assert count_matches({"identity_id": "ann"}).payloads == 5
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     left = []
     while job.state in ("queued", "running"):
         one_batch(job)
@@ -79,7 +80,7 @@ def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
     for number in range(20):
         waiting_entry(f"bob_{number}", identity_id="bob")
     last = waiting_entry("last")
-    finished(erase(OPERATOR, identity_id="ann"))
+    finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert OutboxEntry.objects.count() == 20
     assert ranges[-1][1] == last.pk
     assert all(high - low <= 8 for low, high in ranges)
@@ -89,7 +90,7 @@ def test_job_recovers_from_a_crash_between_batches(monkeypatch):
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     one_batch(job)
 
     def die(*_, **__):
@@ -114,7 +115,12 @@ def test_orphaned_and_quarantined_entries_are_deleted(network, criteria):
     network(OUTBOX_DATABASES=["default", "second"])
     waiting_entry("orphan", using="second", dispatched_at=timezone.now())
     waiting_entry("aside", set_aside_at=timezone.now(), failures=3)
-    assert counts(finished(erase(OPERATOR, **criteria))) == ("succeeded", 2, 2, 0)
+    assert counts(finished(erase(OPERATOR, **criteria, all_tenants="tenant_id" not in criteria))) == (
+        "succeeded",
+        2,
+        2,
+        0,
+    )
     assert not OutboxEntry.objects.exists()
     assert not OutboxEntry.objects.using("second").exists()
 
@@ -122,7 +128,7 @@ def test_orphaned_and_quarantined_entries_are_deleted(network, criteria):
 def test_events_recorded_after_job_creation_are_kept():
     old, original = personal(identity_id="ann"), personal(identity_id="ann")
     waiting_entry("old")
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     late = timezone.now() + timedelta(seconds=1)
     new = personal(identity_id="ann", recorded_at=late)
     OutboxEntry.objects.filter(pk=new.outbox_id).update(recorded_at=late)
@@ -138,7 +144,7 @@ def test_events_recorded_after_job_creation_are_kept():
 
 def test_copy_of_a_pruned_original_is_erased():
     original = personal(identity_id="ann")
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     copy = copy_of(original)
     Event.objects.filter(pk=copy.pk).update(recorded_at=timezone.now() + timedelta(seconds=1))
     original.delete()
@@ -153,7 +159,7 @@ def test_entries_are_erased_when_the_outbox_clock_is_ahead(network, replace_db_n
     ahead = {"default": timedelta(), "second": timedelta(minutes=5)}
     replace_db_now(lambda alias: timezone.now() + ahead[alias])
     waiting_entry(using="second", recorded_at=timezone.now() + timedelta(minutes=4))
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     ahead["second"] = timedelta()
     finished(job)
     assert not OutboxEntry.objects.using("second").exists()
@@ -161,7 +167,7 @@ def test_entries_are_erased_when_the_outbox_clock_is_ahead(network, replace_db_n
 
 def test_job_from_an_earlier_version_uses_its_creation_time():
     waiting_entry("old")
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     Job.objects.update(params={"identity_id": "ann"})
     waiting_entry("new", recorded_at=timezone.now() + timedelta(seconds=1))
     job.refresh_from_db()
@@ -175,7 +181,7 @@ def test_partly_fanned_out_event_gets_no_more_deliveries(monkeypatch):
     event = personal(identity_id="ann", fanned_out_at=None, fan_out_cursor=endpoints[0].pk)
     OutboxEntry.objects.update(dispatched_at=None)
     make_delivery(endpoints[0], event)
-    finished(erase(OPERATOR, identity_id="ann"))
+    finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     inline.fan_out()
     assert not batch.fan_out_operational("default").events
     assert event.deliveries.get().state == CANCELLED
@@ -184,7 +190,7 @@ def test_partly_fanned_out_event_gets_no_more_deliveries(monkeypatch):
 def test_reused_primary_key_in_a_restored_outbox_is_kept():
     event = personal(identity_id="ann")
     OutboxEntry.objects.filter(pk=event.outbox_id).update(event_id="another", identity_id="bob")
-    finished(erase(OPERATOR, identity_id="ann"))
+    finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert OutboxEntry.objects.get().event_id == "another"
 
 
@@ -199,7 +205,7 @@ def test_bodies_in_other_databases(network):
     there.create(event_id="waiting", body=CANARY, **values)
     entry.delete()
     Event.objects.update(outbox_alias="second", outbox_id=far.pk)
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 2, 2, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 2, 2, 0)
     assert not there.exists()
 
 
@@ -212,7 +218,7 @@ def test_references_to_an_unreachable_outbox_are_kept():
     attempt = make_attempt(make_delivery(make_endpoint(), unreachable, state=DELIVERED))
     Attempt.objects.filter(pk=attempt.pk).update(reply_body=CANARY)
     copy_of(unreachable)
-    job = finished(erase(OPERATOR, identity_id="ann"))
+    job = finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert (job.state, job.done, job.skipped, job.params) == ("failed", 3, 1, {})
     assert job.error == (
         "outbox_unreachable: gone (ConnectionDoesNotExist); "
@@ -223,7 +229,7 @@ def test_references_to_an_unreachable_outbox_are_kept():
     assert {each.event.deliveries.first().state for each in deliveries} == {CANCELLED}
     # Apply the fix that the error suggests.
     Event.objects.filter(pk=unreachable.pk).update(outbox_alias="default")
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 1, 1, 0)
     assert canaries() == 0
 
 
@@ -238,14 +244,14 @@ def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypat
         event = make_event(identity_id="ann")
         OutboxEntry.objects.filter(pk=event.outbox_id).delete()
         Event.objects.filter(pk=event.pk).update(outbox_alias="second", outbox_id=far.pk)
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     assert (finished(job).state, finished(job).done, finished(job).skipped) == ("failed", 1, 3)
     assert finished(job).error.startswith("outbox_unreachable: second (OperationalError); ")
     here.refresh_from_db()
     assert (here.outbox_id, there.count()) == (None, 2)
     # One connection attempt each for counting, reading the clock and running the job.
     assert second_is_down() == 3
-    assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 5, 5, 0)
+    assert counts(finished(erase(OPERATOR, identity_id="ann", all_tenants=True))) == ("succeeded", 5, 5, 0)
     assert not there.exists()
 
 
@@ -257,7 +263,7 @@ def test_the_error_fits_its_column():
 
 def test_delivery_database_errors_are_retried(monkeypatch):
     waiting_entry()
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
 
     def raise_unavailable(*_, **__):
         raise OperationalError("database is locked")

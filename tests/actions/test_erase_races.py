@@ -132,7 +132,7 @@ def test_copy_committed_after_the_erasure_is_not_sent(monkeypatch, receiver: Rec
     )
     copying = start_in_thread(lambda: replay_new(row, event))
     assert pause_point.reached.wait(TIMEOUT_SECONDS)
-    assert finished(erase(OPERATOR, identity_id="ann")).state == "succeeded"
+    assert finished(erase(OPERATOR, identity_id="ann", all_tenants=True)).state == "succeeded"
     pause_point.go_on()
     assert copying() == 1
     deliver_twice(row)
@@ -151,7 +151,7 @@ def test_response_to_an_in_flight_copy_is_erased(receiver: Receiver):
     replay_new(row, with_envelope(personal(identity_id="ann")))
     record = send(claim(row))
     assert CANARY in receiver.requests[0].body
-    job = finished(erase(OPERATOR, identity_id="ann"))
+    job = finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     record()
     assert (job.state, canaries()) == ("running", 1)
     assert gone_on(job).state == "succeeded"
@@ -163,7 +163,7 @@ def test_response_to_a_copy_that_is_made_during_the_erasure_is_erased(monkeypatc
     row = make_endpoint()
     receiver.always(row, reply(200, **ECHO))
     events = [with_envelope(personal(identity_id="ann")) for _ in range(2)]
-    job = one_batch(erase(OPERATOR, identity_id="ann"))
+    job = one_batch(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert replay_new(row, events[1]) == 1
     send(claim(row))()
     assert canaries() == 2
@@ -177,7 +177,7 @@ def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
     rows = [make_delivery(each, event) for each in (taking, refusing)]
     record = send(claim(taking, refusing))
     assert {request.body for request in receiver.requests} == {b'{"data":"%b"}' % CANARY}
-    job = finished(erase(OPERATOR, identity_id="ann"))
+    job = finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     # The stored body is gone, but a worker still has it in memory.
     assert (job.state, canaries()) == ("running", 0)
     record()
@@ -192,7 +192,7 @@ def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
 def test_waiting_job_is_delayed_and_can_be_cancelled():
     make_delivery(make_endpoint(), personal(identity_id="ann"), **leased())
     started_at = timezone.now()
-    job = finished(erase(OPERATOR, identity_id="ann"))
+    job = finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     for _ in range(2):
         assert started_at <= job.claimed_until - timedelta(seconds=POLL_INTERVAL_SECONDS) <= timezone.now()
         started_at = timezone.now()
@@ -211,7 +211,7 @@ def test_worker_with_an_expired_lease_records_nothing(receiver: Receiver):
     record = send(claim(row))
     # A finished delivery is being resent manually.
     manual = make_delivery(make_endpoint(), personal(identity_id="ann"), state=DELIVERED, **leased())
-    job = finished(erase(OPERATOR, identity_id="ann"))
+    job = finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     assert job.params["busy"] == [open_one.pk, manual.pk]
     Delivery.objects.update(lease_until=timezone.now() - DAY)
     assert gone_on(job).state == "succeeded"
@@ -228,7 +228,7 @@ def test_running_resend_is_awaited_and_new_ones_are_rejected(receiver: Receiver)
     jobs = []
 
     def respond(request):
-        jobs.append(finished(erase(OPERATOR, identity_id="ann")))
+        jobs.append(finished(erase(OPERATOR, identity_id="ann", all_tenants=True)))
         return reply(200, **ECHO)
 
     receiver.always(row, respond)
@@ -244,7 +244,7 @@ def test_running_resend_is_awaited_and_new_ones_are_rejected(receiver: Receiver)
 def test_late_replay_is_withdrawn(receiver: Receiver):
     row, event = make_endpoint(), personal(identity_id="ann")
     # Simulate a recovery job that read before the erasure and wrote after it.
-    finished(erase(OPERATOR, identity_id="ann"))
+    finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     late = make_delivery(row, event)
     deliver_twice(row)
     late.refresh_from_db()
@@ -260,7 +260,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
     monkeypatch.setattr(batch, "mark_dispatched", pause_point.before(batch.mark_dispatched))
     fanning_out = start_in_thread(inline.fan_out)
     assert pause_point.reached.wait(TIMEOUT_SECONDS)
-    job = erase(OPERATOR, identity_id="ann")
+    job = erase(OPERATOR, identity_id="ann", all_tenants=True)
     erasing = start_in_thread(lambda: finished(job))
     wait_for_a_blocked_session()
     pause_point.go_on()
@@ -281,7 +281,7 @@ def test_concurrent_erasures_of_the_same_events_succeed(monkeypatch):
         attempt = make_attempt(make_delivery(rows[0], event))
         Attempt.objects.filter(pk=attempt.pk).update(reply_body=CANARY)
         make_delivery(rows[1], copy_of(event))
-    jobs = [erase(OPERATOR, identity_id="ann"), erase(OPERATOR, tenant_id="acme")]
+    jobs = [erase(OPERATOR, identity_id="ann", all_tenants=True), erase(OPERATOR, tenant_id="acme")]
     together(*[lambda job=job: gone_on(job) for job in jobs])
     for job in jobs:
         assert gone_on(job).state == "succeeded"
@@ -294,7 +294,7 @@ def test_job_recovers_from_a_crash_while_waiting(monkeypatch, receiver: Receiver
     receiver.always(row, reply(200, **ECHO))
     delivery = make_delivery(row, personal(identity_id="ann"))
     record = send(claim(row))
-    job = finished(erase(OPERATOR, identity_id="ann"))
+    job = finished(erase(OPERATOR, identity_id="ann", all_tenants=True))
     record()
 
     def die(*_, **__):

@@ -283,9 +283,11 @@ def test_a_large_erasure_does_not_hold_up_other_jobs(monkeypatch, clock):
     monkeypatch.setattr(erase_steps, "EVENT_BATCH_SIZE", 1)
     for name in ["large"] * 20 + ["small", "wrong"]:
         make_event(tenant_id=name, subject=name)
-    large = erase(OPERATOR, subject="large")  # Without a tenant, all of these jobs belong to the platform.
+    large = erase(
+        OPERATOR, subject="large", all_tenants=True
+    )  # Without a tenant, all of these jobs belong to the platform.
     others = [
-        erase(OPERATOR, subject="small"),
+        erase(OPERATOR, subject="small", all_tenants=True),
         start_withdrawal(OPERATOR, Selection(["order.paid"], timezone.now() - DAY, tenant_id="wrong")),
         bulk_retry(OPERATOR),
     ]

@@ -16,6 +16,7 @@ from webhooks_app import remove_tenant, tenants
 from webhooks_app.actions.deliveries import missed_counts
 from webhooks_app.actions.jobs import recover as recovery
 from webhooks_app.actions.retention import erase as erasure
+from webhooks_app.actions.retention import erase_count
 from webhooks_app.admin import repairs
 from webhooks_app.models import Delivery, Downtime, Endpoint, EndpointState, Job, OutboxEntry, RateBucket
 from webhooks_app.ops.undelivered.account import load_account
@@ -185,8 +186,8 @@ def test_recovery_of_everyone_starts_although_its_count_is_cut_short(admin_clien
 
 @pytest.mark.pg
 def test_removal_erases_although_its_count_times_out(monkeypatch):
-    monkeypatch.setattr(erasure, "COUNT_TIMEOUT_SECONDS", 0.05)
-    monkeypatch.setattr(erasure, "_count_stored", hang)
+    monkeypatch.setattr(erase_count, "COUNT_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(erase_count, "_count_stored", hang)
     make_delivery(make_endpoint())
     assert counts(finished(remove_tenant("acme").job)) == ("succeeded", 1, 1, 0)
     assert not OutboxEntry.objects.filter(tenant_id="acme").exists()
@@ -195,8 +196,12 @@ def test_removal_erases_although_its_count_times_out(monkeypatch):
 @pytest.mark.django_db(transaction=True)
 def test_outboxes_are_counted_outside_a_transaction(monkeypatch):
     """A silent outbox would keep it idle until the server ends the session."""
-    monkeypatch.setattr(erasure, "count_awaiting_fan_out", lambda *_: int(connection.in_atomic_block))
-    assert erasure.erase(OPERATOR, tenant_id="acme").total == 0
+    states = []
+    monkeypatch.setattr(
+        erase_count, "_count_waiting", lambda *_: states.append(connection.in_atomic_block) or []
+    )
+    erasure.erase(OPERATOR, tenant_id="acme")
+    assert states == [False]
 
 
 @pytest.mark.parametrize("error_class", [OperationalError, KeyboardInterrupt])

@@ -39,18 +39,22 @@ def remaining():
         ("tenant:a", "live", {}, "a"),
         ("tenant:a", "test", {"tenant_id": "a"}, "a"),
         ("partner:p", "live", {"tenant_id": "b"}, "b"),
-        ("platform", "live", {}, "abc"),
+        ("platform", "live", {"all_tenants": True}, "abc"),
     ],
 )
 def test_erasure_keeps_to_the_scope(api, event_ids, scope, environment, fields, erased, by_id):
     client = api(scope, permissions=ERASER, environment=environment)
     body = {**fields, **({"event_ids": event_ids} if by_id else OWNERS)}
-    assert client.post("/erasures", body).json() == {"payloads": 2 * len(erased), "job": None}
+    count = client.post("/erasures", body).json()
+    assert (count["payloads"], count["job"]) == (2 * len(erased), None)
+    assert len(count["unmatched"]) == (len(event_ids) - 2 * len(erased) if by_id else 0)
+    assert f", in the {environment} environment." in count["selection"]
     assert not Job.objects.exists()
     job_id = client.post("/erasures", {**body, "confirm": True}).json()["job"]["id"]
     run_jobs()
     job = client.get(f"/jobs/{job_id}").json()
     assert (job["state"], job["done"]) == ("succeeded", 2 * len(erased))
+    assert job["selection"].startswith(count["selection"].partition(". ")[0])
     assert remaining() == sorted([*EVERYONE - {(tenant, environment) for tenant in erased}] * 2)
     assert api("tenant:d").get(f"/jobs/{job_id}").status_code == 404
 
@@ -69,6 +73,8 @@ def test_partner_does_not_erase_the_events_of_an_earlier_partner(api, event_ids)
         ("tenant:a", ERASER, {"tenant_id": "b"}, 403),
         ("partner:p", ERASER, {"tenant_id": "c"}, 403),
         ("partner:p", ERASER, OWNERS, 400),
+        ("platform", ERASER, OWNERS, 400),
+        ("tenant:a", ERASER, {**OWNERS, "all_tenants": True}, 400),
         ("tenant:a", ERASER, {}, 400),
         ("tenant:a", ERASER, {"tenant_id": "a", "owners": []}, 400),
         ("tenant:a", ERASER, {"tenant_id": "a", "identity_id": None}, 400),

@@ -83,7 +83,7 @@ def test_tampering_is_detected(exported: dict[str, Any], tmp_path: Path, change:
 
 
 def test_evidence_survives_erasure_without_leaking_data(exported: dict[str, Any]):
-    erase(OPERATOR, identity_id="ann")
+    erase(OPERATOR, identity_id="ann", all_tenants=True)
     inline.run_jobs()
     Attempt.objects.all().delete()
     left = export_evidence(OPERATOR, Event.objects.get())
@@ -114,7 +114,7 @@ def test_erasure_covers_attempts_in_flight(
     post = https.transport().post
 
     def erase_first(request: Any) -> Any:
-        erase(OPERATOR, identity_id="ann")
+        erase(OPERATOR, identity_id="ann", all_tenants=True)
         inline.run_jobs()
         return post(request)
 

@@ -204,7 +204,7 @@ def test_receipt_does_not_change_finished_delivery(
 
 def test_receipt_after_erasure_has_no_effect(receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer):
     emit(identity="ann")
-    erase(OPERATOR, identity_id="ann")
+    erase(OPERATOR, identity_id="ann", all_tenants=True)
     inline.run_jobs()
     before = EndpointState.objects.values().get()
     assert sent(signed(consumer.requests[0])) == (409, "receipt_late")

@@ -17,7 +17,7 @@ def test_without_yes_nothing_changes():
     result = run(COMMAND, "--tenant", "acme")
     assert (result.code, result.out) == (
         0,
-        "1 events have payloads; run again with --yes to erase the payloads\n",
+        "This covers the whole tenant acme.\n1 events have payloads; run again with --yes to erase the payloads\n",
     )
     assert OutboxEntry.objects.count() == 1
     assert not Job.objects.exists()
@@ -26,7 +26,7 @@ def test_without_yes_nothing_changes():
 def test_yes_waits_for_the_job():
     make_event(identity_id="ann"), make_event(identity_id="bob")
     result = run(COMMAND, "--tenant", "acme", "--identity", "ann", "--yes")
-    assert (result.code, result.out) == (0, "1 payloads removed\n")
+    assert (result.code, result.out.splitlines()[-1]) == (0, "1 payloads removed")
     assert OutboxEntry.objects.count() == 1
     assert AuditEntry.objects.latest("pk").actor_id == COMMAND
 
@@ -37,7 +37,7 @@ def test_job_claimed_by_another_worker(monkeypatch):
     turn = runner.run_batch
     monkeypatch.setattr(runner, "CLAIMED_POLL_SECONDS", 0)
     monkeypatch.setattr(runner, "run_batch", lambda *given: results.pop() if results else turn(*given))
-    assert run(COMMAND, "--tenant", "acme", "--yes").out == "1 payloads removed\n"
+    assert run(COMMAND, "--tenant", "acme", "--yes").out.endswith("\n1 payloads removed\n")
 
 
 def test_invalid_arguments_and_failed_job():
@@ -50,13 +50,14 @@ def test_invalid_arguments_and_failed_job():
     make_event()
     Event.objects.update(outbox_alias="gone")
     result = run(COMMAND, "--tenant", "acme", "--yes")
-    assert (result.code, result.out) == (1, "")
+    assert (result.code, result.out) == (1, "This covers the whole tenant acme.\n")
     assert "failed: outbox_unreachable: gone (ConnectionDoesNotExist); make these DATABASES" in result.fault
 
 
 def test_owners_and_event_ids():
     events = [make_event(owner_kind="order", owner_id=f"a/{number}") for number in range(4)]
-    assert run(COMMAND, "--owner", "order/a/0", "--owner", "order/a/1", "--yes").out == "2 payloads removed\n"
-    assert run(COMMAND, "--event", events[2].public_id, "--yes").out == "1 payloads removed\n"
+    owners = ["--owner", "order/a/0", "--owner", "order/a/1"]
+    assert run(COMMAND, *owners, "--all-tenants", "--yes").out.endswith("\n2 payloads removed\n")
+    assert run(COMMAND, "--event", events[2].public_id, "--yes").out.endswith("\n1 payloads removed\n")
     assert OutboxEntry.objects.get().event_id == events[3].public_id
     assert "--owner must have a kind and an ID" in run(COMMAND, "--owner", "42").fault

@@ -302,7 +302,7 @@ def test_restore_only_the_delivery_database(databases, receiver, wait, monkeypat
     for reminder in (known_reminder, lost_reminder):
         assert cancel_event(reminder, tenant="acme", using="second")
     withdraw_events("card.deleted", since=start)
-    run("webhooks_erase", "--identity=erased", "--yes")
+    run("webhooks_erase", "--identity=erased", "--all-tenants", "--yes")
     wait(seconds=0)
     restore()
     receiver.requests.clear()

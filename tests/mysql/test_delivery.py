@@ -279,7 +279,7 @@ def test_broadcast_commits_with_the_transaction(receiver):
         transaction.set_rollback(True, using=SHOP)
     with atomic():
         broadcast("terms.erased", {}, channels=["eu"])
-    erase(OPERATOR, channel="eu")
+    erase(OPERATOR, channel="eu", all_tenants=True)
     created = []
     for _ in range(2):
         with atomic():

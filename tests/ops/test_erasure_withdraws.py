@@ -189,7 +189,7 @@ def test_backlog_is_stopped_first_and_ends_after_a_cancellation(receiver, wait, 
     backlog = emit_for("a", 5, subject="ann", channels=["eu"])
     (other,) = emit_for("b")
     inline.fan_out()
-    job = erasures.erase(OPERATOR, **criteria)
+    job = erasures.erase(OPERATOR, **criteria, all_tenants="tenant_id" not in criteria)
     while not job.done:
         one_batch(job)
     assert cancel_job(OPERATOR, job).done == 1

@@ -188,7 +188,7 @@ def test_erasure_spares_the_records_of_other_people(criteria, expected, is_finis
     with monkeypatch.context() as patch:
         patch.setattr("webhooks_app.topics.store.convert_record", None)
         receive(records)
-    erasure.erase(OPERATOR, **criteria)
+    erasure.erase(OPERATOR, **criteria, all_tenants="tenant_id" not in criteria)
     if is_finished:
         run_jobs()
         erased = RefusedRecord.objects.filter(envelope=None)

@@ -108,6 +108,7 @@ def read_event(binding: Binding, event: OutboxEntry, template: Draft | None = No
         deliver_at=template.deliver_at if template else None,
         row_key=event.row_key or "",
         owner_kinds=template.owner_kinds if template and template.owner == owner else (),
+        owner_app=event.owner_app,
         schema_class=binding.schema_class,
         is_model_event=True,
     )

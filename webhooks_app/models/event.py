@@ -42,6 +42,9 @@ class Event(models.Model):
     # events of that owner. This owner is unrelated to the owner of an endpoint.
     owner_kind = models.CharField(max_length=64, null=True)
     owner_id = models.CharField(max_length=128, null=True)
+    # The app label of the owner's model, by which an erasure tells models of the same name apart. It is None
+    # if the owner was a pair, or if the label was not recorded.
+    owner_app = models.TextField(null=True)
     sequence = models.BigIntegerField(null=True)
     subject = models.CharField(max_length=256, null=True)
     # Identifies the row of a model event, or the tenant or partner that created the event through the API. It
@@ -227,6 +230,7 @@ class OutboxEntry(models.Model):
     type = models.CharField(max_length=128)
     owner_kind = models.CharField(max_length=64, null=True)
     owner_id = models.CharField(max_length=128, null=True)
+    owner_app = models.TextField(null=True)
     sequence = models.BigIntegerField(null=True)
     tenant_id = models.CharField(max_length=128, null=True)
     identity_id = models.CharField(max_length=128, null=True)

@@ -10,7 +10,7 @@ from .tolerant_json import TolerantJsonModel
 class Job(TolerantJsonModel):
     """A background job that can resume after a crash. `cursor` is the last primary key that it processed."""
 
-    normalizers = {"params": stored_json.read_object}
+    normalizers = {"params": stored_json.read_object, "selection": stored_json.read_object}
 
     class Kind(models.TextChoices):
         RECOVER = "recover"
@@ -43,6 +43,8 @@ class Job(TolerantJsonModel):
     partner_id = models.CharField(max_length=128, null=True)
     environment = models.CharField(max_length=8, null=True)
     params = models.JSONField(default=dict)
+    # An erasure's `core.erasures.Selection`. Unlike the parameters, it names no person, and so is kept.
+    selection = models.JSONField(null=True)
     # The end of a broadcast's envelope, with its data, or the keys of a backfill's next rows. It is removed
     # when the job can no longer run.
     payload = models.BinaryField(null=True)

@@ -6,6 +6,7 @@ from typing import Final
 from ..actions.deliveries.cancel import select_queued
 from ..actions.jobs.job import ACTIVE_STATES, CLAIM_SECONDS, UNCOUNTED
 from ..core.counts import LowerBound
+from ..core.erasures import describe_selection
 from ..models import Delivery, Job
 from .holds import HOLDS, find_holds
 from .undelivered.counts import MAX_COUNTED
@@ -22,6 +23,11 @@ WAIT_REASONS: Final = (QUEUED, INTERRUPTED, IN_FLIGHT, *(hold.name for hold in H
 def get_tenant_id(job: Job) -> str | None:
     """Return the tenant to which the job is limited, if any. Tenants do not own or see a withdrawal."""
     return job.params.get("tenant_id") if job.kind == Job.Kind.WITHDRAW else job.tenant_id
+
+
+def describe_erasure(job: Job) -> str:
+    """Return the scope of an erasure, and what its count has found. Return "" for another job."""
+    return describe_selection(job.selection, job.tenant_id, job.environment) if job.selection else ""
 
 
 def get_total(job: Job) -> int | None:

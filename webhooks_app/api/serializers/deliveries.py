@@ -17,7 +17,7 @@ from ...core.text.export_formats import CSV, MEDIA_TYPES
 from ...core.text.search import MAX_SEARCH_LENGTH
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
-from ...ops.jobs import WAIT_REASONS, count_remaining, find_wait_reason, get_tenant_id
+from ...ops.jobs import WAIT_REASONS, count_remaining, describe_erasure, find_wait_reason, get_tenant_id
 from .fields import (
     Array,
     Choice,
@@ -420,10 +420,18 @@ class Job(serializers.Serializer):
         "requests `in_flight`. The other values say why the webhook holds the deliveries that the job has "
         "queued, even if the job has finished. Null if nothing waits."
     )
+    selection = serializers.SerializerMethodField(
+        help_text="For an erasure, sentences that state its scope, and how many of its criteria matched no "
+        "event. Null for other jobs."
+    )
     created_at = Timestamp()
     started_at = Timestamp(allow_null=True)
     finished_at = Timestamp(allow_null=True)
     error = TextOrNull(help_text="Why the job failed. Null if it did not.")
+
+    def get_selection(self, job: JobRow) -> str | None:
+        """Return what an erasure covers."""
+        return describe_erasure(job) or None
 
     def get_tenant_id(self, job: JobRow) -> str | None:
         """Return the tenant to which the job is limited."""

@@ -112,7 +112,7 @@ class NackRequest(_LeasesRequest):
         required=False,
         allow_blank=True,
         max_length=MAX_REASON_LENGTH,
-        help_text="Stored as the response of each message's attempt.",
+        help_text="Stored as the response of the attempt, if the request has only one message.",
     )
 
 

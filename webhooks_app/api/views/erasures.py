@@ -5,7 +5,8 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ...actions.access.actor import DELETE_EVENT, EVENTS_ERASE
-from ...actions.retention.erase import check_request, erase, try_to_count
+from ...actions.retention.erase import check_request, check_tenant, start_erasure
+from ...actions.retention.erase_count import describe_count, try_to_count
 from ..schema import Operation
 from ..serializers import erasures as serializers
 from .base import ApiViewSet
@@ -32,9 +33,18 @@ class ErasureViewSet(ApiViewSet):
         """
         values = dict(self.validated_data())
         is_confirmed = values.pop("confirm", False)
+        all_tenants = values.pop("all_tenants", False)
         if "owners" in values:
             values["owners"] = [[owner["kind"], owner["id"]] for owner in values["owners"]]
-        if not is_confirmed:
-            return self.respond({"payloads": try_to_count(check_request(self.actor, values)), "job": None})
-        job = erase(self.actor, **values)
-        return self.respond({"payloads": job.total, "job": job})
+        criteria = check_request(self.actor, values)
+        if is_confirmed:
+            check_tenant(criteria, all_tenants=all_tenants)
+        count = try_to_count(criteria)
+        return self.respond(
+            {
+                "payloads": count.payloads if count else None,
+                "selection": describe_count(criteria, count),
+                "unmatched": count.unmatched if count else None,
+                "job": start_erasure(self.actor, criteria, count) if is_confirmed else None,
+            }
+        )

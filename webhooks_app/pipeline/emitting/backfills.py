@@ -77,8 +77,8 @@ class Source(Protocol):
 
 
 _SHARED_COLUMNS: Final = """
-    type, tenant_id, identity_id, owner_kind, owner_id, subject, channels, environment, occurred_at,
-    recorded_at, expires_at, deliver_at
+    type, tenant_id, identity_id, owner_kind, owner_id, owner_app, subject, channels, environment,
+    occurred_at, recorded_at, expires_at, deliver_at
 """
 _ENTRY_TYPES: Final = get_column_types(
     OutboxEntry, f"event_id, {_SHARED_COLUMNS}, body, attributes, dispatched_at, failures"
@@ -116,7 +116,15 @@ def _list_shared_values(draft: Draft, now: datetime) -> tuple[object, ...]:
     """The stored `occurred_at` is the start of the retention period, and differs from the envelope's."""
     owner_kind, owner_id = draft.owner or (None, None)
     return (
-        *(draft.type, draft.tenant_id, draft.identity_id, owner_kind, owner_id, draft.subject),
+        *(
+            draft.type,
+            draft.tenant_id,
+            draft.identity_id,
+            owner_kind,
+            owner_id,
+            draft.owner_app,
+            draft.subject,
+        ),
         *(draft.channels, draft.environment, now, now, draft.expires_at, draft.deliver_at),
     )
 

@@ -18,14 +18,21 @@ ERASURE_KEY: Final = "erasure"
 def store_erasure(description: Mapping[str, Any]) -> Job:
     """Store a job with its audit entry, unless its ID exists, and return it.
 
-    `description` has the job's field values under "job", and the names of its criteria under "labels".
+    `description` has the job's field values under "job", the names of its criteria under "labels", and the
+    other values of its `Selection`, if any, under "selection".
     """
     alias = current().DATABASE
     values = description["job"]
+    selection = {"criteria": description["labels"], **description.get("selection", {})}
     with transaction.atomic(using=alias):
         job, is_created = Job.objects.get_or_create(
             public_id=values["public_id"],
-            defaults={**values, "kind": Job.Kind.ERASE, "created_at": transactions.db_now(alias)},
+            defaults={
+                **values,
+                "kind": Job.Kind.ERASE,
+                "selection": selection,
+                "created_at": transactions.db_now(alias),
+            },
         )
         if is_created:
             AuditEntry.objects.create(

@@ -107,13 +107,15 @@ def with_subclasses(model: type[Model]) -> Iterator[type[Model]]:
         yield from with_subclasses(subclass)
 
 
-def equivalent_kinds(model: type[Model]) -> tuple[str, ...]:
-    """Return the names of all models that can represent a row of `model`, starting with the base model.
-
-    The result is empty if the model takes no part in inheritance.
-    """
+def list_equivalent_models(model: type[Model]) -> list[type[Model]]:
+    """Return all models that can represent a row of `model`, starting with the base model."""
     base = base_model(model)
-    kinds = tuple(str(each._meta.model_name) for each in with_subclasses(base) if base_model(each) is base)
+    return [subclass for subclass in with_subclasses(base) if base_model(subclass) is base]
+
+
+def equivalent_kinds(model: type[Model]) -> tuple[str, ...]:
+    """Return the names of the equivalent models, or nothing if the model takes no part in inheritance."""
+    kinds = tuple(str(equivalent._meta.model_name) for equivalent in list_equivalent_models(model))
     return kinds if len(kinds) > 1 else ()
 
 

@@ -58,6 +58,7 @@ def build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime,
 
 def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime, path: str) -> Draft:
     owner = values.get("owner")
+    owner_model = owner._meta.concrete_model if isinstance(owner, Model) else None
     draft = Draft(
         path=path,
         type=_clean_type(values["type"]),
@@ -66,7 +67,8 @@ def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime
         tenant_id=(tenant_id := clean_tenant(values.get("tenant"))),
         identity_id=clean_reference("identity", values.get("identity")),
         owner=_clean_owner(owner),
-        owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
+        owner_kinds=equivalent_kinds(owner_model) if owner_model else (),
+        owner_app=owner_model._meta.app_label if owner_model else None,
         subject=_clean_subject(values.get("subject")),
         channels=_clean_channels(values.get("channels")),
         event_id=_clean_event_id(values.get("event_id")),

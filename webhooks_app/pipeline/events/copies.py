@@ -18,6 +18,7 @@ _COPIED_FIELDS = (
     "channels",
     "owner_kind",
     "owner_id",
+    "owner_app",
     "sequence",
     "subject",
     "row_key",

@@ -55,7 +55,8 @@ _COLUMNS = """
     row_key,
     {size} AS body_bytes,
     tracestate,
-    context
+    context,
+    owner_app
 """
 # The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
@@ -107,6 +108,7 @@ class Entry:
     body_bytes: int | None = None
     tracestate: str | None = None
     context: str | None = None
+    owner_app: str | None = None
 
 
 @cache

@@ -327,7 +327,7 @@ _TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, identity_id, owner_kind, owner_id, sequence, subject,
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,
-    fan_out_cursor, channels, deliver_at, cancelled_at, row_key, actor_key, body_bytes""",
+    fan_out_cursor, channels, deliver_at, cancelled_at, row_key, actor_key, body_bytes, owner_app""",
 )
 
 
@@ -362,4 +362,5 @@ def _build_event_row(
         entry.row_key,  # row_key
         entry.context and get_actor_key(entry.tenant_id, entry.context),  # actor_key
         entry.body_bytes,  # body_bytes
+        entry.owner_app,  # owner_app
     )

@@ -87,7 +87,9 @@ def record_failures(
     groups = [list(dropwhile(lambda key: key not in rows, group)) for group in list_groups(tx, rows.values())]
     # The consumer has survived these events, so they need not be isolated.
     release_deliveries(tx, list(chain.from_iterable(groups)), max_offer_size=None)
-    result = AttemptResult(error=FAILED_BY_CONSUMER, body=mask_tokens(reason).encode(errors="replace"))
+    # A reason can quote any message of its request, and an erasure would clear only that message's attempt.
+    stored_reason = mask_tokens(reason) if len(keys) == 1 else ""
+    result = AttemptResult(error=FAILED_BY_CONSUMER, body=stored_reason.encode(errors="replace"))
     failed = [rows[group[0]] for group in groups]
     return list(held), write_locked_results(
         states, _evaluate_offers(tx, endpoints[0], failed, result, now=states.now)

@@ -1,0 +1,17 @@
+"""Add the app of an event's owner, and what an erasure has selected. No table is rewritten on PostgreSQL."""
+
+from django.db import migrations, models
+
+from ._concurrently import AddField
+
+
+class Migration(migrations.Migration):
+    atomic = False
+
+    dependencies = [("webhooks_app", "0076_isolated_handlers")]
+
+    operations = [
+        AddField(model_name="outboxentry", name="owner_app", field=models.TextField(null=True)),
+        AddField(model_name="event", name="owner_app", field=models.TextField(null=True)),
+        AddField(model_name="job", name="selection", field=models.JSONField(null=True)),
+    ]

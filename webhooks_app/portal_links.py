@@ -6,6 +6,10 @@ from datetime import datetime
 from types import EllipsisType
 from typing import Literal, cast
 
+from django.apps import apps
+from django.contrib.auth import get_user_model
+from django.db import router
+from django.db.models import Model
 from django.http import HttpRequest
 from django.utils.functional import Promise
 from django.views.decorators.debug import sensitive_variables
@@ -23,6 +27,7 @@ from .actions.python_caller import (
     use_argument_names,
 )
 from .conf.routing import PORTAL, is_included
+from .db.schemas import get_schema
 from .exceptions import ConfigurationError
 from .scrubbing import protect_error_reports
 
@@ -88,6 +93,7 @@ def create_portal_link(
             expires_in=expires_in,
             account_name=_evaluate(account_name),
             user_id=None if user is ... else _resolve_user_id(user),
+            user_schema=_find_user_schema(user),
         )
     return PortalLink(link.row.public_id, url, cast(datetime, link.row.expires_at))
 
@@ -95,6 +101,17 @@ def create_portal_link(
 def _resolve_user_id(user: Reference) -> str:
     """Return the user's ID. None becomes "", which is rejected like any other invalid ID."""
     return resolve_id_argument("user", user) or ""
+
+
+def _find_user_schema(user: object) -> str | None:
+    """With django-tenants, each schema can have a user with this key. A string is taken to be unique."""
+    if isinstance(user, Model):
+        model = user._meta.model
+    elif isinstance(user, int) and apps.is_installed("django.contrib.auth"):
+        model = get_user_model()
+    else:
+        return None
+    return get_schema(model, router.db_for_write(model))
 
 
 def _evaluate(value: str | Promise | None) -> str | None:
@@ -119,4 +136,4 @@ def revoke_portal_links(*, user: Reference) -> int:
         InvalidRequest: `user` is not a saved model instance or a valid ID.
     """
     protect_error_reports()
-    return revoke_personal_links(SYSTEM_ACTOR, _resolve_user_id(user))
+    return revoke_personal_links(SYSTEM_ACTOR, _resolve_user_id(user), _find_user_schema(user))

@@ -9,7 +9,6 @@ from django.urls import reverse
 from tests.support.actions.builders import OPERATOR, make_endpoint
 from tests.support.actions.erasing import find_in_databases, gone_on
 from tests.support.commands import run
-from tests.support.pipeline.driving import committed_in_both
 from tests.support.pipeline.receiver import Receiver
 from webhooks_app import emit, erase_events
 from webhooks_app.actions.deliveries.replay import replay
@@ -19,7 +18,7 @@ from webhooks_app.models import Event, Job, OutboxEntry
 from webhooks_app.pages.jobs import describe_job
 from webhooks_app.worker import inline
 
-pytestmark = committed_in_both
+pytestmark = pytest.mark.django_db(databases=["default", "second"])
 
 
 @pytest.fixture(autouse=True)
@@ -151,7 +150,7 @@ def test_chosen_event_id_needs_its_tenant():
 
 @pytest.mark.parametrize("outbox", ["default", "second"])
 def test_subject_is_erased(network, outbox):
-    network(OUTBOX_DATABASES=[outbox])
+    network(OUTBOX_DATABASES=["default", "second"])
     make_endpoint()
     with transaction.atomic(using=outbox):
         emit("order.paid", {}, tenant="acme", subject="ann@example.com", identity=7, using=outbox)

@@ -48,6 +48,7 @@ PRIVATE_MEMBERS = {
         _process_info _ps _public_nkey""",
     "redis.Connection": "_connect",
     "rest_framework.request.Request": "_data _full_data _request",
+    "rest_framework.serializers.Serializer": "_declared_fields",
     "urllib3.connection.HTTPConnection": "_new_conn",
 }
 

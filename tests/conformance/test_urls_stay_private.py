@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 import requests
+from django.contrib.auth.models import Permission, User
 from django.test import Client
+from django.urls import reverse
 
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts
@@ -147,6 +149,25 @@ def test_only_a_manager_reads_the_query(registered: Endpoint, permission: str):
     assert client.get("/webhooks/v1/webhooks").json()["data"][0]["url"] == expected
     with pytest.raises(InvalidRequest, match="has a masked query string"):
         endpoints.update(registered, url=masked)
+
+
+@pytest.mark.parametrize("is_manager", [False, True])
+def test_only_a_manager_reads_the_query_of_the_token_url(registered: Endpoint, is_manager: bool):
+    oauth = {"token_url": registered.url, "client_id": "shop", "client_secret": "hush"}
+    endpoints.update(registered, authentication={"oauth": oauth})
+    permission = "webhooks:manage" if is_manager else "webhooks:read"
+    key = create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=[permission]).key
+    client = Client(HTTP_AUTHORIZATION=f"Bearer {key}")
+    shown = client.get(f"/webhooks/v1/webhooks/{registered.public_id}").json()
+    assert shown["authentication"]["oauth"]["token_url"] == shown["url"]
+
+    user = User.objects.create(username="jo", is_staff=True)
+    names = ["view_endpoint", "change_endpoint"] if is_manager else ["view_endpoint"]
+    user.user_permissions.set(Permission.objects.filter(codename__in=names))
+    client.force_login(user)
+    page = client.get(reverse("admin:webhooks_app_endpoint_change", args=[registered.pk]))
+    assert page.context["form"]["oauth_token_url"].value() == shown["url"]
+    assert (QUERY in page.content) is is_manager
 
 
 def test_echoed_query_is_not_stored(registered: Endpoint, emit: Emit, consumer: Consumer):

@@ -210,7 +210,9 @@ def test_year_of_changes(stage):
     release.schemas("lock")
     year.deploy(release)
     report = year.diagnose()
-    assert not [text for text in ("W006", "not registered", "only to retired", "opted in") if text in report]
+    assert not [
+        text for text in ("REDACT", "not registered", "only to retired", "opted in") if text in report
+    ]
 
     # Rename that type. One endpoint still has an opt-in for the ended version.
     year.types["order.settled"] = {"schema": describe("order.settled@v1"), "personal": ["contact"]}

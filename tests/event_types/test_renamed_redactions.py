@@ -42,7 +42,7 @@ def file(deploy, tmp_path):
 
 def list_warnings():
     messages = [message for check in values.CHECKS for message in check(conf.current())]
-    return [message.msg for message in messages if message.id.endswith("W006")]
+    return [message.msg for message in messages if message.id.endswith(("E020", "E021", "W006"))]
 
 
 @pytest.mark.parametrize(

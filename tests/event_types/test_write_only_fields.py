@@ -48,5 +48,5 @@ def test_misspelled_personal_field_is_still_rejected(path):
 def test_redacting_a_write_only_field_causes_no_warning(configure):
     event_type("user.made", schema=Account)
     configure(REDACT={"user.*": {"password": "drop", "pasword": "drop"}})
-    [message] = [message.msg for message in run_checks(tags=["webhooks"]) if message.id.endswith("W006")]
+    [message] = [message.msg for message in run_checks(tags=["webhooks"]) if message.id.endswith("E020")]
     assert "pasword" in message

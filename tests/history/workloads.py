@@ -294,7 +294,7 @@ _COMMANDS = [
     command("webhooks_erase --tenant small --identity order-1 --yes", job="erase"),
     *(
         command(f"webhooks_erase {tenant}{selection} --yes", job="erase")
-        for tenant in ("", "--tenant acme ")
+        for tenant in ("--all-tenants ", "--tenant acme ")
         for selection in (
             "--subject order-1",
             "--identity order-1",

@@ -17,7 +17,8 @@ def test_without_yes_nothing_changes():
     result = run(COMMAND, "--tenant", "acme")
     assert (result.code, result.out) == (
         0,
-        "This covers the whole tenant acme.\n1 events have payloads; run again with --yes to erase the payloads\n",
+        "This covers the whole tenant acme.\n"
+        "1 events have payloads; run again with --yes to erase the payloads\n",
     )
     assert OutboxEntry.objects.count() == 1
     assert not Job.objects.exists()

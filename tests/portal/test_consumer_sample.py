@@ -182,3 +182,14 @@ def test_slow_handler_causes_no_repeats(consumers, settings):
     handled = [event_id for event_id, _ in consumers.list_handled()]
     assert sorted(handled) == sorted(f"event-{n}" for n in range(30))
     assert Attempt.objects.count() == 30
+
+
+@pytest.mark.slow
+def test_wrong_secret_is_reported_for_each_message(consumers):
+    consumers.create_endpoint(policy_overrides={"waits": [3_600]})
+    consumers.secret = "another secret"
+    send(3)
+    consumers.start()
+    wait_for(lambda: Attempt.objects.count() == 3, "three failures")
+    reasons = {bytes(attempt.reply_body) for attempt in Attempt.objects.all()}
+    assert reasons == {b"The signature is wrong. Check WEBHOOK_SECRET."}

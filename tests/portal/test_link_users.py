@@ -4,6 +4,7 @@ import uuid
 
 import pytest
 from django.contrib.auth.models import AnonymousUser, User
+from django.db import connections
 from django.test import Client
 
 from tests.support.api import rows
@@ -51,6 +52,17 @@ def test_only_the_users_own_links_are_revoked():
     assert Client().get(unopened.url).status_code == 403
     assert AuditEntry.objects.filter(action="portal_link.revoked").count() == 3
     assert revoke_portal_links(user=jo) == 0
+
+
+@pytest.mark.parametrize("user", [User(pk=7), 7])
+def test_user_of_another_schema_keeps_its_links(monkeypatch, user):
+    """With django-tenants, each schema can have its own user 7."""
+    create_portal_link("earlier", user="7")
+    for schema in ("birch", "acme"):
+        monkeypatch.setattr(connections["default"], "schema_name", schema, raising=False)
+        create_portal_link(schema, user=user)
+    assert revoke_portal_links(user=user) == 2
+    assert ApiKey.objects.get(revoked_at=None).scope_id == "birch"
 
 
 @pytest.mark.parametrize("user", [None, "", "x" * 129, "a\x00", True, AnonymousUser(), User(username="new")])

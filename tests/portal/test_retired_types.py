@@ -138,5 +138,5 @@ def test_opt_in_to_a_renamed_field_survives_an_edit(editor, monkeypatch, change)
 
 def test_redaction_of_an_earlier_field_is_not_reported_as_a_typo(configure):
     configure(REDACT={"order.paid": dict.fromkeys(["old_email", "old_emial", "new_email"], "drop")})
-    (message,) = [message.msg for message in run_checks() if message.id.endswith("W006")]
+    (message,) = [message.msg for message in run_checks() if message.id.endswith("E020")]
     assert "old_emial" in message

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from django.utils import timezone
 
 from ..core.events.changed_fields import PREVIOUS
+from ..core.events.personal import read_personal_fields
 from ..core.json.numbers import loads_exact
 from ..db.dialect import Fragment
 from ..db.dialect.postgresql import format_array_literal
@@ -110,6 +111,7 @@ def read_event(binding: Binding, event: OutboxEntry, template: Draft | None = No
         owner_kinds=template.owner_kinds if template and template.owner == owner else (),
         owner_app=event.owner_app,
         schema_class=binding.schema_class,
+        personal_paths=frozenset(read_personal_fields(event.attributes)),
         is_model_event=True,
     )
     # If deletions have the same type, receivers may not have the row.

@@ -43,7 +43,7 @@ def name_erasure(selection: Selection, tenant_id: str | None) -> str:
 def describe_selection(
     selection: Selection, tenant_id: str | None, environment: str | None, unmatched: Sequence[str] = ()
 ) -> str:
-    """State the scope, and what the count has found. `unmatched` has those values, if they are still known."""
+    """State the scope, and what the count has found. `unmatched` has those values, if they are known."""
     sentences = [_describe_scope(selection, tenant_id, environment)]
     if unmatched:
         names = ", ".join(map(make_readable, unmatched[:MAX_NAMED]))

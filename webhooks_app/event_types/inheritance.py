@@ -1,18 +1,20 @@
 """Share personal fields between the event types whose data comes from the same class or connection."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
 from ..runtime.cache import ExpiringCache
 from .connections import Connection, connections, find_connections
 from .definition import EventType
+from .nesting import NestedClass, list_data_classes, list_declared_classes
 from .sources import is_same_or_subclass
 
 # The registered types by name.
 type Types = Mapping[str, EventType]
 
+# The personal fields of each class itself, without those of the classes that are nested in it.
 _class_fields: ExpiringCache[Any, frozenset[str]] = ExpiringCache(max_entries=1_000)
 
 
@@ -45,7 +47,26 @@ def inherit_personal_fields(definition: EventType, types: Types) -> EventType:
     return replace(definition, personal=(*definition.own_personal, *inherited))
 
 
-def find_class_fields(schema_class: Any, types: Types) -> frozenset[str]:
+def find_class_fields(schema_class: Any, types: Types) -> set[str]:
+    """Return the personal fields that the registered types declare for a class, or for one nested in it."""
+    return _join_paths(list_declared_classes(schema_class), types) if declares_class_fields(types) else set()
+
+
+def find_data_fields(data: object, schema_classes: Iterable[Any], types: Types) -> set[str]:
+    """Return the personal fields of the classes that have built an event's data, or parts of it."""
+    return _join_paths(list_data_classes(data, filter(None, schema_classes)), types)
+
+
+def declares_class_fields(types: Types) -> bool:
+    """Return whether any personal field belongs to a class or a connection."""
+    return any(map(_list_declared_fields, types.values()))
+
+
+def _join_paths(classes: Iterable[NestedClass], types: Types) -> set[str]:
+    return {prefix + path for prefix, cls in classes for path in _find_own_fields(cls, types)}
+
+
+def _find_own_fields(schema_class: Any, types: Types) -> frozenset[str]:
     """Return the personal fields that the registered types declare for a class or its base classes."""
     paths = _class_fields.get(schema_class)
     if paths is None:
@@ -75,8 +96,12 @@ def _get_builder(connection: Connection) -> Any:
 
 
 def _list_types_using(schema_class: Any, types: Types) -> list[str]:
-    """Return the registered types whose schema or connection has the class, or a subclass of it."""
+    """Return the registered types whose schema or connection has or nests the class, or a subclass of it."""
     uses = [(name, cls) for name, definition in types.items() for cls in definition.schema_classes.values()]
     for connection in connections.values():
         uses += [(name, _get_builder(connection)) for name in connection.events.values() if name in types]
-    return [name for name, cls in uses if is_same_or_subclass(cls, schema_class)]
+    return [
+        name
+        for name, cls in uses
+        if any(is_same_or_subclass(nested, schema_class) for _, nested in list_declared_classes(cls))
+    ]

@@ -1,4 +1,4 @@
-"""Add the app of an event's owner, and what an erasure has selected. No table is rewritten on PostgreSQL."""
+"""Add the columns that make erasures and revocations exact. No table is rewritten on PostgreSQL."""
 
 from django.db import migrations, models
 
@@ -13,5 +13,6 @@ class Migration(migrations.Migration):
     operations = [
         AddField(model_name="outboxentry", name="owner_app", field=models.TextField(null=True)),
         AddField(model_name="event", name="owner_app", field=models.TextField(null=True)),
+        AddField(model_name="apikey", name="creator_schema", field=models.TextField(blank=True, null=True)),
         AddField(model_name="job", name="selection", field=models.JSONField(null=True)),
     ]

@@ -40,6 +40,8 @@ class ApiKey(TolerantJsonModel):
     # The actor that created a portal link, or the user of a personal link. They are null for an API key.
     creator_kind = models.CharField(max_length=16, null=True, blank=True)
     creator_id = models.CharField(max_length=128, null=True, blank=True)
+    # With django-tenants, the schema of a personal link's user, if each schema has its own users.
+    creator_schema = models.TextField(null=True, blank=True)
     is_personal = models.BooleanField(default=False, db_default=False)
 
     class Meta:

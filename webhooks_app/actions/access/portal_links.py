@@ -19,6 +19,7 @@ from typing import Final, cast
 
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
+from django.db.models import Q
 
 from ... import conf
 from ...core.ids import parse_id
@@ -80,6 +81,7 @@ def create_link(
     expires_in: int = MAX_LIFETIME_SECONDS,
     account_name: str | None = None,
     user_id: str | None = None,
+    user_schema: str | None = None,
 ) -> Link:
     """Create a portal link for a tenant or partner. By default, it is for the actor's own tenant or partner.
 
@@ -89,6 +91,7 @@ def create_link(
             the actor's API key expires sooner.
         account_name: The name that the portal shows for the tenant or partner. A long name is shortened.
         user_id: Makes the link personal. It is not verified, so only the project's own code may pass it.
+        user_schema: The schema of django-tenants in which `user_id` is unique, if others can reuse it.
 
     Raises:
         InvalidRequest: One or more values are invalid.
@@ -137,6 +140,7 @@ def create_link(
             expires_at=expires_at,
             creator_kind=actor.kind if user_id is None else _USER_KIND,
             creator_id=actor.id if user_id is None else user_id,
+            creator_schema=user_schema,
             is_personal=user_id is not None,
         )
         details = {"scope": row.scope, "permissions": row.permissions}
@@ -193,7 +197,7 @@ def revoke_link(actor: Actor, public_id: str) -> None:
             audit.record(actor, "portal_link.revoked", row, now=now)
 
 
-def revoke_personal_links(actor: Actor, user_id: str) -> int:
+def revoke_personal_links(actor: Actor, user_id: str, user_schema: str | None = None) -> int:
     """Revoke a user's personal links, end their sessions, and return their number.
 
     Raises:
@@ -203,7 +207,10 @@ def revoke_personal_links(actor: Actor, user_id: str) -> int:
     errors.check(_check_user_id, user_id)
     errors.raise_if_any()
     links = select_active_links(transactions.db_now())
-    public_ids = list(links.filter(creator_id=user_id, is_personal=True).values_list("public_id", flat=True))
+    personal_links = links.filter(creator_id=user_id, is_personal=True)
+    if user_schema is not None:  # A link whose schema is unknown may be this user's.
+        personal_links = personal_links.filter(Q(creator_schema=user_schema) | Q(creator_schema=None))
+    public_ids = list(personal_links.values_list("public_id", flat=True))
     # A link without a creator may be this user's too. It is rejected here, but the process that created it
     # during an upgrade would accept it.
     for public_id in [*public_ids, *links.filter(creator_id=None).values_list("public_id", flat=True)]:

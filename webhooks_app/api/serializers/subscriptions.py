@@ -125,4 +125,4 @@ class Subscription(serializers.Serializer):
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, subscription: TopicSubscription) -> dict[str, Any] | None:
         """Return the authentication settings without secrets."""
-        return authentication.redact_authentication(subscription.authentication)
+        return authentication.show_authentication(self.context.get("actor"), subscription.authentication)

@@ -157,7 +157,7 @@ class Webhook(serializers.Serializer):
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, endpoint: Endpoint) -> dict[str, Any] | None:
         """Return the authentication settings without secrets."""
-        return authentication.redact_authentication(endpoint.authentication)
+        return authentication.show_authentication(self.context.get("actor"), endpoint.authentication)
 
     @extend_schema_field(serializers.ListField(child=ConfiguredChoice(get_schemes)))
     def get_signing(self, endpoint: Endpoint) -> list[str]:

@@ -10,6 +10,7 @@ from django.contrib.auth.models import Group
 from rest_framework import serializers
 
 from tests.support.actions.builders import make_endpoint
+from tests.support.actions.fixtures import NETWORK
 from tests.support.connect.model_events import connect
 from tests.support.pipeline.receiver import Receiver
 from webhooks_app import emit, endpoints, event_type
@@ -119,8 +120,8 @@ CASES = {
 
 
 @pytest.fixture
-def receiver(monkeypatch, network):
-    network()
+def receiver(monkeypatch, configure):
+    configure(**NETWORK)
     scripted = Receiver()
     monkeypatch.setattr(https, "transport", lambda: scripted)
     return scripted
@@ -164,7 +165,7 @@ def test_model_event_withholds_current_and_previous_values(receiver):
 
     mark_addresses()
     make_endpoint(tenant_id=None, events=["*"])
-    connect(Group, serializer=GroupSerializer, include_previous=True)
+    connect(GroupSerializer, Group, include_previous=True)
     group = Group.objects.create(name="led")
     group.name = "leaderless"
     group.save()

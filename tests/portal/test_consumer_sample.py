@@ -190,6 +190,6 @@ def test_wrong_secret_is_reported_for_each_message(consumers):
     consumers.secret = "another secret"
     send(3)
     consumers.start()
-    wait_for(lambda: Attempt.objects.count() == 3, "three failures")
+    wait_for(lambda: Attempt.objects.count() == 3)
     reasons = {bytes(attempt.reply_body) for attempt in Attempt.objects.all()}
     assert reasons == {b"The signature is wrong. Check WEBHOOK_SECRET."}

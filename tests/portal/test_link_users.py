@@ -54,7 +54,7 @@ def test_only_the_users_own_links_are_revoked():
     assert revoke_portal_links(user=jo) == 0
 
 
-@pytest.mark.parametrize("user", [User(pk=7), 7])
+@pytest.mark.parametrize("user", [User.from_db("default", ["id"], [7]), 7])
 def test_user_of_another_schema_keeps_its_links(monkeypatch, user):
     """With django-tenants, each schema can have its own user 7."""
     create_portal_link("earlier", user="7")

@@ -85,6 +85,9 @@ class Settings:
     MAX_BODY_BYTES: int = field(default=262_144, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
     WARN_BODY_BYTES: int = field(default=20_000, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
     RETENTION_DAYS: int = field(default=30, metadata=_parsed_by(parse.integer(1, 3_650)))
+    PAYLOAD_RETENTION_DAYS: int | None = field(
+        default=None, metadata=_parsed_by(parse.optional(parse.integer(1, 3_650)))
+    )
     PRUNE_EXPECTED_HOURS: int | None = field(
         default=None, metadata=_parsed_by(parse.optional(parse.integer(0, 8_784)))
     )

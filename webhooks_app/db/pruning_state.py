@@ -16,6 +16,10 @@ from .transactions import atomic_with_client_timeouts
 # The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. The first run
 # creates it.
 CHECKPOINT_LOCK = "prune"
+# The rows with the event ID up to which old payloads have been removed or marked, and the one at which an
+# interrupted scan of the marked events resumes.
+PAYLOADS_CHECKPOINT = "prune:payloads"
+OVERDUE_PAYLOADS_CHECKPOINT = "prune:overdue_payloads"
 # The `ExpiringLock` of the worker that is pruning.
 CLAIM_LOCK = "prune:claimed_until"
 _TIME_FIELDS = ("requested_at", "pending_since", "progress_at", "failing_since", "due_at", "claimed_until")
@@ -28,6 +32,7 @@ class PruningState:
 
     Attributes:
         has_run: Whether any release has ever pruned this database.
+        payloads_after: The event ID up to which old payloads have been removed, unless they are still needed.
         request_number: How many runs have been requested.
         requested_at: When the last run was requested.
         pending_since: When the run that is not finished yet was requested.
@@ -38,6 +43,7 @@ class PruningState:
     """
 
     has_run: bool
+    payloads_after: int
     request_number: int
     requested_at: datetime | None
     pending_since: datetime | None
@@ -49,10 +55,22 @@ class PruningState:
 
 def load_state() -> PruningState:
     """Read the state in one query."""
-    rows = PipelineLock.objects.filter(name__in=[CHECKPOINT_LOCK, *_NAMES])
+    rows = PipelineLock.objects.filter(name__in=[CHECKPOINT_LOCK, PAYLOADS_CHECKPOINT, *_NAMES])
     values = {name.removeprefix("prune:"): value for name, value in rows.values_list("name", "value")}
     times = {field: _to_datetime(values.get(field, 0)) for field in _TIME_FIELDS}
-    return PruningState(CHECKPOINT_LOCK in values, values.get("request_number", 0), **times)
+    return PruningState(
+        CHECKPOINT_LOCK in values, values.get("payloads", 0), values.get("request_number", 0), **times
+    )
+
+
+def load_checkpoint(name: str) -> int:
+    """Return the key after which a scan continues."""
+    return PipelineLock.objects.get_or_create(name=name)[0].value
+
+
+def save_checkpoint(name: str, last_pk: int) -> None:
+    """Record the key that a scan has reached, after `load_checkpoint()`."""
+    PipelineLock.objects.filter(name=name).update(value=last_pk)
 
 
 def request_run() -> None:

@@ -61,6 +61,8 @@ class Event(models.Model):
     cancelled_at = models.DateTimeField("canceled at", null=True)
     # An erasure sets this before it removes the payload, so that workers do not report the payload as lost.
     erased_at = models.DateTimeField(null=True)
+    # True if the payload is past PAYLOAD_RETENTION_DAYS, but was still needed when pruning reached it.
+    is_payload_overdue = models.BooleanField(null=True)
     outbox_alias = models.CharField(max_length=64, null=True)
     outbox_id = models.BigIntegerField(null=True)
     body = models.BinaryField(null=True)
@@ -126,6 +128,7 @@ class Event(models.Model):
             models.Index(
                 fields=["deliver_at"], name="webhooks_event_delayed", condition=Q(deliver_at__isnull=False)
             ),
+            models.Index(fields=["id"], name="webhooks_event_overdue", condition=Q(is_payload_overdue=True)),
             # All other events of a period are found by their primary keys. See `db.time_keys`.
             models.Index(
                 fields=["occurred_at", "recorded_at"],

@@ -8,6 +8,7 @@ The cutoff is the time before which data is past its retention period. These rul
 - An event with pending deliveries is kept, so pruning first expires the deliveries that are too old.
 - An event's row stays, without its payload, until its last delivery is deleted. The attempts keep their
   responses, but lose their digests and signatures, which could confirm a guess of the payload.
+- PAYLOAD_RETENTION_DAYS can remove payloads and responses sooner. See `prune_payloads`.
 - A deleted endpoint's row stays until no delivery or attempt refers to it.
 
 Pruning also removes expired idempotency keys and signing secrets, old jobs, full token buckets and old audit
@@ -26,6 +27,7 @@ from ...db import pruning_state, transactions
 from ...db.tenancy import load_retention
 from ..access import audit
 from ..access.actor import operator
+from .prune_payloads import prune_overdue_payloads, prune_payloads
 from .prune_records import (
     prune_buckets,
     prune_counted_rows,
@@ -71,6 +73,7 @@ class PruneResult:
     deliveries: int = 0
     attempts: int = 0
     outbox: int = 0
+    payloads: int = 0
     endpoints: int = 0
     idempotency: int = 0
     jobs: int = 0
@@ -94,6 +97,8 @@ _STEPS: tuple[Step, ...] = (
     prune_deliveries_of_short_periods,
     prune_test_attempts,
     prune_events,
+    prune_overdue_payloads,
+    prune_payloads,
     prune_endpoints,
     prune_quarantined,
     prune_idempotency,

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 import requests
+from django.contrib import admin
 from django.contrib.auth.models import Permission, User
 from django.test import Client
-from django.urls import reverse
 
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts
@@ -20,6 +20,7 @@ from webhooks_app import endpoints, signals
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable
+from webhooks_app.admin.display import settings_url
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Attempt, Endpoint, Event
 
@@ -165,7 +166,7 @@ def test_only_a_manager_reads_the_query_of_the_token_url(registered: Endpoint, i
     names = ["view_endpoint", "change_endpoint"] if is_manager else ["view_endpoint"]
     user.user_permissions.set(Permission.objects.filter(codename__in=names))
     client.force_login(user)
-    page = client.get(reverse("admin:webhooks_app_endpoint_change", args=[registered.pk]))
+    page = client.get(settings_url(admin.site, registered))
     assert page.context["form"]["oauth_token_url"].value() == shown["url"]
     assert (QUERY in page.content) is is_manager
 

@@ -165,7 +165,7 @@ def test_model_event_withholds_current_and_previous_values(receiver):
 
     mark_addresses()
     make_endpoint(tenant_id=None, events=["*"])
-    connect(GroupSerializer, Group, include_previous=True)
+    connect(GroupSerializer, Group, only_if_changed=True, include_previous=True)
     group = Group.objects.create(name="led")
     group.name = "leaderless"
     group.save()

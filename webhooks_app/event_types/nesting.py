@@ -119,6 +119,8 @@ def _is_serializer_instance(node: object) -> bool:
 @lru_cache(maxsize=MAX_NESTED_CLASSES)
 def _list_class_children(node: Any) -> _Children:
     cls = get_origin(node) or node
+    if not isinstance(cls, type):  # A `_Map`, or a connection with a serializer function.
+        return {}
     if hasattr(cls, "to_representation"):
         return _list_serializer_children(cls)
     if is_pydantic(cls):
@@ -168,7 +170,7 @@ def _iter_nodes(
     if getattr(origin, "__pydantic_root_model__", False):
         yield origin
         yield from _iter_nodes(origin.model_fields["root"].annotation, arguments, (*parents, origin))
-    elif is_dataclass(origin) or is_pydantic(origin) or is_typeddict(origin):
+    elif isinstance(origin, type) and (is_dataclass(origin) or is_pydantic(origin) or is_typeddict(origin)):
         yield annotation
     elif isinstance(origin, type) and issubclass(origin, Mapping) and inner:
         yield from map(_Map, _iter_nodes(inner[-1], arguments, parents))

@@ -65,7 +65,7 @@ def _get_cutoff(run: PruneRun) -> datetime | None:
 
 
 def _remove_payloads(run: PruneRun, event_pks: list[int], cutoff: datetime) -> None:
-    """Remove the data of those of the events and their replay copies that no longer need it, and mark the others."""
+    """Remove the data of these events and their replay copies, and mark those that still need it."""
     if not event_pks:
         return
     copies = Event.objects.filter(InArray(F("replay_of"), event_pks))

@@ -28,7 +28,7 @@ test: $(STAMP) ## Run the main tests in a few minutes (ARGS="tests/core -k retry
 test-ci: $(STAMP) ## Run what CI adds to make test: the other everyday tests and the guards
 	@$(RUN) -m scripts.test --ci $(ARGS)
 
-release-check: $(STAMP) ## Run every test (PARTS="workers upgrades" selects parts)
+release-check: $(STAMP) ## Run the tests that have not passed since a change (PARTS="workers upgrades" selects parts)
 	@$(RUN) -m scripts.release_check $(PARTS)
 
 test-rest: $(STAMP) ## Run the tests that test, browser and chaos leave out, and repeat some on SQLite

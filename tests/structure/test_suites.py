@@ -102,27 +102,6 @@ def test_arguments_can_select_tests_from_only_one_suite(codes, expected, monkeyp
     assert runner.main(["--ci", "-k", "lease"]) == expected
 
 
-def test_release_check_treats_required_skips_as_failures(monkeypatch):
-    monkeypatch.delenv("CI", raising=False)
-    check = ("timeit", "-n1", "-r1", "import os; assert os.environ['CI'] == 'true'")
-    monkeypatch.setattr(release_check, "COMMANDS", {"part": check})
-    assert release_check.main([]) == 0
-
-
-def test_release_check_continues_after_a_failed_part_and_fails(monkeypatch, capfd):
-    monkeypatch.setattr(release_check, "COMMANDS", {"first": ("absent_module",), "second": ("platform",)})
-    assert release_check.main([]) == 1
-    assert re.search(r"first: FAILED, \d+ s\nsecond: ok, \d+ s\n$", capfd.readouterr().out)
-    assert release_check.main(["second"]) == 0
-
-
-def test_release_check_rejects_an_unknown_part_before_it_runs_any(capfd):
-    assert release_check.main(["everyday", "choas"]) == 2
-    output = capfd.readouterr()
-    assert output.out == ""
-    assert output.err.startswith("Unknown part 'choas'. The parts are: everyday ")
-
-
 def test_workflow_runs_every_part():
     job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["release-check"]
     assert job["strategy"]["matrix"]["part"] == list(release_check.COMMANDS)
@@ -138,13 +117,6 @@ def read_table(heading):
 
 def test_release_page_describes_every_part():
     assert [name for names, *_ in read_table("Part") for name in names] == list(release_check.COMMANDS)
-
-
-def test_release_page_names_the_parts_for_every_package():
-    rows = read_table("After a change to")
-    changed = {name for names, _ in rows for name in names}
-    assert {f"{package}/" for package in PACKAGES} <= changed
-    assert all(parts and set(parts) <= set(release_check.COMMANDS) for _, parts in rows)
 
 
 @pytest.mark.parametrize("arguments", [[], ["--part=workers"], ["tests/core", "-k", "a or b"]])

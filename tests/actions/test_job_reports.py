@@ -198,7 +198,8 @@ def test_every_interface_reports_what_happened(shop, read, clock, monkeypatch, k
         assert (response["done"], response["skipped"]) == (done, 0)
         assert response["remaining"] == (COUNT - done if is_counted else None)
         assert response["tenant_id"] == (None if kind in ("recover_all", "broadcast", "withdraw") else "acme")
-        assert ("Erase for tenant acme" in text_of(pages[0])) == (job.kind == Job.Kind.ERASE)
+        assert ("Erase all payloads of tenant acme" in text_of(pages[0])) == (kind == "erase")
+        assert ("Remove tenant acme" in text_of(pages[0])) == (kind == "removal")
         for page in pages:
             text = text_of(page)
             if kind == "recover" and job.finished_at and done:

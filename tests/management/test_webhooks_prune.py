@@ -27,7 +27,7 @@ def old_deliveries():
 def test_prints_deleted_counts(old_deliveries):
     result = run("webhooks_prune")
     assert (result.code, result.err) == (0, "")
-    deleted = "deleted: 3 events, 3 deliveries, 3 attempts, 3 outbox, 0 endpoints"
+    deleted = "deleted: 3 events, 3 deliveries, 3 attempts, 3 outbox, 0 payloads, 0 endpoints"
     others = (
         "idempotency, jobs, secrets, received, inbound, refused_records, receipts, portal_links, evidence, "
         "buckets, audit, statistics"

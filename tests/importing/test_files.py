@@ -14,6 +14,7 @@ from tests.support.commands import run
 from tests.support.net.receiver import Receiver
 from tests.support.pipeline.driving import tick
 from webhooks_app import emit, endpoints, event_type
+from webhooks_app.core.signing.keys import Ed25519
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 
 from .samples import CSV, JSON, assert_sample_was_imported, load
@@ -293,3 +294,13 @@ def test_separate_database(load: Any, network: Any):
 )
 def test_invalid_arguments(arguments: str, reason: str):
     assert reason in run("webhooks_import", *arguments.split()).fault
+
+
+@pytest.mark.parametrize("arguments", [(), ("--dry-run",)])
+@pytest.mark.parametrize(("scheme", "is_warned"), [("v2a", True), ("v1a", False)])
+def test_v2a_receiver_needs_the_new_id(load: Any, scheme: str, is_warned: bool, arguments: tuple[str, ...]):
+    key = Ed25519.from_random_bytes(b"a" * 48).text
+    row = f"ep_1,https://hooks.customer.com/in,acme,order.paid,{key},{scheme}"
+    result = load(f"id,url,tenant,events,secret,signing\n{row}", *arguments)
+    assert result.code == 0, result
+    assert ("Give the receiver the new ID" in result.out) is is_warned

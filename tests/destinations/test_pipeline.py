@@ -6,9 +6,10 @@ import pytest
 from django.db import transaction
 from django.test import Client
 from django.urls import reverse
+from standardwebhooks import WebhookAsymmetric
 
 from tests.support.actions.builders import tenant
-from webhooks_app import emit
+from webhooks_app import emit, endpoints
 from webhooks_app.actions.deliveries.attempt import resend, send_test
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.register import register_endpoint
@@ -51,6 +52,15 @@ def test_events_reach_a_broker_as_cloudevents():
     assert (attempt.status, attempt.http_status, attempt.signature[:3]) == ("succeeded", None, "v1,")
     assert attempt.reply_body
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
+
+
+def test_official_library_verifies_v2a():
+    endpoint = registered(signing=["v2a"])
+    emit_many(1)
+    inline.run()
+    (record,) = memory.records_in("orders")
+    library = WebhookAsymmetric(endpoint.public_id, list(endpoints.public_keys(endpoint)))
+    library.verify(record.body, dict(record.headers))
 
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
-from standardwebhooks import Webhook
+from standardwebhooks import Webhook, WebhookAsymmetric
 
 from tests.support.api.client import UncheckedApi
 from tests.support.pipeline.pulling import Consumer, make_api, numbers, send
@@ -87,6 +87,14 @@ def test_headers_and_body_are_those_of_a_push(receiver, options):
         "webhook-endpoint-id",
     }
     Webhook(SECRET).verify(message["body"], message["headers"])
+
+
+def test_official_library_verifies_v2a():
+    consumer = Consumer(signing=["v2a"])
+    send('é\u2028"')
+    (message,) = consumer.pull()
+    library = WebhookAsymmetric(consumer.endpoint.public_id, list(endpoints.public_keys(consumer.endpoint)))
+    library.verify(message["body"], message["headers"])
 
 
 def test_replaced_secret_signs_until_it_expires(clock):

@@ -108,7 +108,8 @@ def test_job_recovers_from_a_crash_between_batches(monkeypatch):
 
 @both
 @pytest.mark.parametrize(
-    "criteria", [{"identity_id": "ann"}, {"tenant_id": "acme"}, {"event_ids": ["orphan", "aside"]}]
+    "criteria",
+    [{"identity_id": "ann"}, {"tenant_id": "acme"}, {"event_ids": ["orphan", "aside"], "tenant_id": "acme"}],
 )
 def test_orphaned_and_quarantined_entries_are_deleted(network, criteria):
     """A restore of the delivery database can lose the events of another database's entries."""

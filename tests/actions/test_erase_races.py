@@ -301,7 +301,7 @@ def test_job_recovers_from_a_crash_while_waiting(monkeypatch, receiver: Receiver
         raise SystemExit
 
     with monkeypatch.context() as patch:
-        patch.setattr(erase_events, "_erase_attempt_data", die)
+        patch.setattr(erase_events, "erase_attempt_data", die)
         Job.objects.update(claimed_until=None)
         with pytest.raises(SystemExit):
             one_batch(job)

@@ -292,9 +292,9 @@ def test_events_without_a_payload_are_not_rescanned(monkeypatch: pytest.MonkeyPa
     prune()
     assert Event.objects.count() == 5
     seen: list[int] = []
-    real = prune_rows._delete_outbox_entries
+    real = prune_rows.delete_outbox_entries
     monkeypatch.setattr(
-        prune_rows, "_delete_outbox_entries", lambda *args: seen.append(len(args[1])) or real(*args)
+        prune_rows, "delete_outbox_entries", lambda *args: seen.append(len(args[1])) or real(*args)
     )
     prune()
     assert sum(seen) == 0

@@ -10,7 +10,7 @@ from .tolerant_json import TolerantJsonModel
 class Job(TolerantJsonModel):
     """A background job that can resume after a crash. `cursor` is the last primary key that it processed."""
 
-    normalizers = {"params": stored_json.read_object, "selection": stored_json.read_object}
+    normalizers = {"params": stored_json.read_object}
 
     class Kind(models.TextChoices):
         RECOVER = "recover"

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from django.db.models import QuerySet
+from django.db.models.functions import Now
 
 from .actions.access import audit
 from .actions.access.actor import (
@@ -27,7 +28,7 @@ from .actions.retention.erase_events import withdraw_pending
 from .conf import current
 from .events import write_waiting_events
 from .exceptions import InvalidRequest, NotFound, PermissionDenied
-from .models import ApiKey, Endpoint, Job, TopicSubscription
+from .models import ApiKey, Endpoint, Job, Tenant, TopicSubscription
 from .topics import subscriptions
 
 __all__ = ["TenantRemoval", "remove_tenant"]
@@ -102,6 +103,7 @@ def _remove_access_and_endpoints(actor: Actor, tenant_id: str) -> dict[str, int]
         withdraw_pending(endpoint.pk)
         with suppress(NotFound):  # A concurrent request has deleted it.
             delete_endpoint(actor, endpoint)
+    Tenant.objects.filter(pk=tenant_id).update(removed_at=Now())
     return {
         "api_keys": len(key_ids),
         "portal_links": len(link_ids),

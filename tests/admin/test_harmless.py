@@ -31,7 +31,8 @@ WITHOUT_CONFIRMATION = {
     "delivery": {"send_again", "send_once", "cancel_selected"},  # A canceled delivery can be replayed.
     "endpoint": {"enable_selected", "disable_selected", "pause_selected", "resume_selected", "test_selected"},
     "inboundevent": {"process_selected"},  # It asks if it would repeat a processed event.
-    "job": {"cancel_selected", "resume_selected", "continue_selected"},  # A job can be started again.
+    # A job can be started again. Canceling a broadcast asks.
+    "job": {"cancel_selected", "resume_selected", "continue_selected"},
     "outboxentry": {"release_selected"},
     "topicsubscription": {"pause_selected", "resume_selected"},
 }

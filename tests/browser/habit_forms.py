@@ -110,7 +110,7 @@ FORMS = {
         portal(endpoint, "secret/"), texts={"#secret": ""}, choices=("[value='0']",), secret="whsec_"
     ),
     "rotate token": lambda endpoint: Form(
-        portal(endpoint, "consumer/"), "form[action$='consumer/'] button", secret="whpull_"
+        portal(endpoint, "consumer/?rotate=1"), "form[action$='consumer/'] button", secret="whpull_"
     ),
     "test": lambda endpoint: Form(
         portal(endpoint), "form[action$='/test/'] button", sends=True, is_repeatable=True

@@ -6,11 +6,13 @@ import sys
 
 import pytest
 from django.apps import apps
+from django.utils import timezone
 from playwright.sync_api import expect
 
 from tests.browser.inspector import MEASURE_OVERFLOW, PICTURES
 from tests.browser.scene import BROKEN
 from tests.support.actions.builders import make_event
+from tests.support.pages import rows
 from tests.support.pages.admin import list_url, settings_url, verb_url
 from webhooks_app.models import Delivery, Job
 
@@ -68,6 +70,30 @@ def test_styles_apply_to_the_markup_of_this_django_version(scene, page):
     (PICTURES / "long-title-settings.png").write_bytes(page.screenshot(full_page=True))
     left, right = (value.bounding_box() for value in page.locator(".form-multiline .readonly").all()[:2])
     assert right["x"] - (left["x"] + left["width"]) >= 20
+
+
+def test_help_text_has_room(scene, page):
+    page.goto(verb_url(scene.webhook("acme", "Order sync").pk, "rotate-secret"))
+    (PICTURES / "help-text.png").write_bytes(page.screenshot(full_page=True))
+    field = page.get_by_label("Overlap hours").bounding_box()
+    text = page.locator(".form-row .help > div").first.bounding_box()
+    assert text["y"] - (field["y"] + field["height"]) >= 4
+
+
+def test_inbound_events_fit_a_laptop(scene, page, configure):
+    configure(INBOUND_SECRETS={"stripe": "whsec_test"})
+    rows.inbound(
+        event_id="evt_1NG8Du2eZvKYlo2CUI79vXWy",
+        type="customer.subscription.updated",
+        tenant_id="northwind-traders",
+        error="OperationalError",
+        attempts=3,
+        next_at=timezone.now(),
+    )
+    page.set_viewport_size({"width": 1280, "height": 800})
+    page.goto(list_url("inboundevent"))
+    (PICTURES / "inbound-laptop.png").write_bytes(page.screenshot())
+    assert page.locator(".results").evaluate("box => box.scrollWidth - box.clientWidth") == 0
 
 
 @pytest.mark.usefixtures("browser")

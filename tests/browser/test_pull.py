@@ -25,6 +25,9 @@ def test_customer_adds_a_pull_endpoint(inspector, scene, live_server, settings):
     inspector.check("portal-pull-not-polled")
     customer.presses("Run a consumer")
     customer.presses("Rotate token")
+    customer.reads("You cannot undo this.")
+    inspector.check("portal-pull-rotate")
+    customer.presses("Rotate token")
     customer.reads("whpull_")
     inspector.check("portal-pull-consumer")
 

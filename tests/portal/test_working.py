@@ -14,7 +14,7 @@ from tests.support.pages.rows import OPERATOR
 from tests.support.pipeline.fixtures import clock
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend, send_test
-from webhooks_app.models import Delivery
+from webhooks_app.models import Attempt, Delivery
 from webhooks_app.notifications.incidents import send_owner_emails
 from webhooks_app.ops.alerts.sending import send_alerts
 
@@ -57,6 +57,8 @@ def play(receiver, clock):
         ("event:400 test reenable", "Unconfirmed"),
         ("event:400 reenable test", "Unconfirmed"),
         ("event:400 move test", "Unconfirmed"),
+        ("event:500 resend move", "New"),
+        ("event:500 resend move test", "Working"),
         ("event:500 test resend:400", "Failing"),
         ("event:500 test test:400", "Failing"),
         ("event:500 test resend", "Working"),
@@ -109,9 +111,35 @@ def test_emails_and_alerts_wait_for_a_real_delivery(create, play, clock, configu
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 405, 408, 413, 429, 500])
-def test_only_a_rejection_proves_that_signatures_are_verified(create, receiver, portal, status):
+def test_only_a_rejection_proves_that_signatures_are_verified(create, play, receiver, portal, status):
     endpoint = create()
+    play(endpoint, "test reenable")
     receiver.status = status
     text = text_of(portal.post(f"/portal/{endpoint.public_id}/forged-test/", follow=True))
     assert ("correctly rejected" in text) == (status <= 403)
     assert ("inconclusive" in text) == (status > 403)
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_conclusive"),
+    [
+        ("", False),
+        ("test:401", False),
+        ("test event:401", False),
+        ("test move", False),
+        ("test:401 forged", False),
+        ("test:401 test", True),
+        ("test forged:401", True),
+        ("event event:500", True),
+    ],
+)
+def test_rejection_proves_nothing_unless_a_valid_signature_was_accepted(
+    create, play, portal, steps, is_conclusive
+):
+    endpoint = create()
+    play(endpoint, f"{steps} forged:401")
+    url = f"/portal/tests/{Attempt.objects.latest('created_at').public_id}/"
+    play(endpoint, "test:401" if is_conclusive else "test")  # A later request does not change the result.
+    text = text_of(portal.get(url))
+    assert ("correctly rejected" in text) == is_conclusive
+    assert ("inconclusive" in text) != is_conclusive

@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.contrib import messages
 from django.http import HttpRequest
 
-from ..actions.endpoints.advice import describe_unknown_tenant, get_tenant_case_warnings
+from ..actions.endpoints.advice import describe_unknown_tenant, get_case_warnings
 from ..core.text.readable import make_readable
 from ..db.tenancy import find_tenants_by_name, load_tenant_names
 from ..models import Endpoint, Event
@@ -42,6 +42,12 @@ def find_customers(name: str) -> list[str]:
     return find_tenants_by_name(name, MAX_MATCHED_CUSTOMERS)
 
 
+def warn_about_partner_case(request: HttpRequest, partner_id: str | None) -> None:
+    """Warn if an entered partner ID exists only in another case."""
+    for warning in get_case_warnings("partner", partner_id):
+        messages.warning(request, make_readable(warning))
+
+
 def warn_about_unknown_tenant(request: HttpRequest, tenant_id: str, *, only_names: bool = False) -> None:
     """Warn if an entered ID has no endpoint, event or name.
 
@@ -55,6 +61,6 @@ def warn_about_unknown_tenant(request: HttpRequest, tenant_id: str, *, only_name
     hints = [f'The ID of {name} is "{other_id}".' for other_id, name in names.items()]
     warnings = [describe_unknown_tenant(tenant_id), *hints] if hints or not only_names else []
     if not hints:
-        warnings = list(get_tenant_case_warnings(tenant_id)) or warnings
+        warnings = list(get_case_warnings("tenant", tenant_id)) or warnings
     if warnings:
         messages.warning(request, make_readable(" ".join(warnings)))

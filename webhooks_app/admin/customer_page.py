@@ -78,7 +78,8 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
     if "\x00" in tenant_id:
         raise Http404("There is no such customer.")
     now = transactions.db_now()
-    endpoints = model_admin.get_queryset(request).filter(tenant_id=tenant_id, deleted_at=None)
+    with_deleted = model_admin.get_queryset(request).filter(tenant_id=tenant_id)
+    endpoints = with_deleted.filter(deleted_at=None)
     endpoint_count = endpoints.count()
     rows = build_endpoint_rows(_choose_endpoints(endpoints, endpoint_count, now), now)
     accounts = [row.summary.account for row in rows]
@@ -89,6 +90,8 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
         "title": make_readable(str(name or tenant_id)),
         "tenant_id": tenant_id,
         "tenant": tenant,
+        "is_known": bool(rows or tenant) or with_deleted.exists(),
+        "removed_at": tenant.removed_at if tenant and not rows else None,
         "may_add_tenant": tenant is None and _may_add_tenant(model_admin, request),
         "suspension": _find_suspension_link(model_admin, request, tenant or Tenant(pk=tenant_id)),
         "now": now,

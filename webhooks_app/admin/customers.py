@@ -13,6 +13,7 @@ from django.utils.http import urlencode
 
 from ..core.text.trimming import trim
 from ..db.tenancy import find_tenants, load_tenant_names
+from ..ops.holds import build_suspended_filter
 from . import display
 from .base import WebhooksAdmin
 from .pages import render
@@ -31,11 +32,21 @@ def render_customer_list(model_admin: WebhooksAdmin, request: HttpRequest) -> Ht
         endpoints = endpoints.filter(Q(tenant_id__icontains=term) | Q(tenant_id__in=named_ids))
     groups = endpoints.order_by("tenant_id").values("tenant_id").annotate(endpoints=Count("pk"))
     found = list(groups[: PAGE_SIZE + 1])
-    names = load_tenant_names([group["tenant_id"] for group in found])
+    tenant_ids = [group["tenant_id"] for group in found]
+    names = load_tenant_names(tenant_ids)
+    suspended = endpoints.filter(build_suspended_filter(), tenant_id__in=tenant_ids)
     rows = [{**group, "name": names.get(group["tenant_id"], "")} for group in found[:PAGE_SIZE]]
     after = rows[-1]["tenant_id"] if len(found) > PAGE_SIZE else None
     return render(
-        model_admin, request, "customers", None, title="Customers", rows=rows, term=term, after=after
+        model_admin,
+        request,
+        "customers",
+        None,
+        title="Customers",
+        rows=rows,
+        suspended_ids=set(suspended.order_by().values_list("tenant_id", flat=True).distinct()),
+        term=term,
+        after=after,
     )
 
 

@@ -14,7 +14,7 @@ from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, SectionedForm, Values
 from ..pages.endpoint_form.fields import SelectField
 from .base import WebhooksAdmin, staff_actor
-from .customer_names import get_name_or_id, warn_about_unknown_tenant
+from .customer_names import get_name_or_id, warn_about_partner_case, warn_about_unknown_tenant
 from .endpoint_sections import OwnerSection
 from .pages import render
 
@@ -74,6 +74,7 @@ def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) ->
         else:
             if values.get("tenant_id"):
                 warn_about_unknown_tenant(request, values["tenant_id"], only_names=True)
+            warn_about_partner_case(request, values.get("partner_id") or None)
             # Render inside the view, where sensitive_variables() hides the link from error reports.
             return render(
                 model_admin,

@@ -1,17 +1,16 @@
 """The pages that suspend and resume a tenant or partner. A tenant needs no row for them."""
 
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.db.models import Q
 from django.http import Http404, HttpRequest, HttpResponse
 from django.template.defaultfilters import pluralize
 from django.utils.http import urlencode
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.suspensions import resume_owner, suspend_owner
+from ..actions.access.suspensions import resume_owner, select_held_by, suspend_owner
 from ..core.text.readable import make_readable
 from ..db.tenancy import is_suspended
-from ..models import Endpoint, Partner, Tenant
+from ..models import Partner, Tenant
 from . import display
 from .base import WebhooksAdmin
 from .customer_names import get_name_or_id
@@ -60,7 +59,11 @@ def handle_suspension_page(
     name = make_readable(get_name_or_id(owner_id) if is_tenant else owner_id)
     endpoints = _count_endpoints(owner)
     if suspend:
-        text = f"This holds all deliveries to {endpoints} until you resume {name}. No events are lost."
+        others = "Partner and platform" if is_tenant else "Platform"
+        text = (
+            f"This holds all deliveries to {endpoints} until you resume {name}. No events are lost. "
+            f"{others} endpoints still get its events."
+        )
         action = Action(
             title=f"Suspend {name}", text=text, button="Suspend", run=lambda actor, *_: _suspend(actor, owner)
         )
@@ -80,10 +83,7 @@ def handle_suspension_page(
 
 
 def _count_endpoints(owner: Owner) -> str:
-    is_owned = Q(tenant_id=owner.pk)
-    if isinstance(owner, Partner):
-        is_owned = Q(partner_id=owner.pk) | Q(tenant_id__in=Tenant.objects.filter(partner=owner.pk))
-    count = Endpoint.objects.filter(is_owned, deleted_at=None).count()
+    count = select_held_by(type(owner), owner.pk).count()
     return f"{count:,} endpoint{pluralize(count)}"
 
 

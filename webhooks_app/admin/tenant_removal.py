@@ -5,8 +5,10 @@ from typing import Any
 from django import forms
 
 from ..actions.access.actor import Actor
+from ..core.text.readable import make_readable
 from ..models import Job
 from ..tenants import preview_removal, remove_tenant
+from .customer_names import get_name_or_id
 from .forms import TenantInput
 from .pages import Action, Summary
 
@@ -48,7 +50,8 @@ def _count(actor: Actor, _: None, values: dict[str, Any]) -> Summary:
         for name, count in counts.items()
         if count != 0
     )
-    return Summary(f"{found} You cannot undo this.")
+    name = make_readable(get_name_or_id(values["tenant"]))
+    return Summary(f"This removes the data of {name}. {found} You cannot undo this.")
 
 
 def _remove(actor: Actor, _: None, values: dict[str, Any]) -> Job:

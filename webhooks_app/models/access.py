@@ -196,6 +196,8 @@ class Tenant(models.Model):
         help_text="The number of requests allowed immediately after an idle period. The default is the rate.",
     )
     suspended_at = models.DateTimeField(null=True, blank=True)
+    # When `remove_tenant()` last removed the tenant's access and endpoints.
+    removed_at = models.DateTimeField(null=True, editable=False)
 
     def __str__(self) -> str:
         return self.id

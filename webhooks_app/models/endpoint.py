@@ -350,6 +350,8 @@ class EndpointState(models.Model):
     )
     # When the subscription was last narrowed or not fully applied. See `pipeline.deliveries.unsubscribed`.
     narrowed_at = models.DateTimeField(null=True)
+    # When the subscription was last widened, which explains why earlier events have no delivery.
+    widened_at = models.DateTimeField(null=True)
     progress_at = models.DateTimeField(
         null=True, help_text="When a request was last made, or a pause or suspension last held deliveries."
     )

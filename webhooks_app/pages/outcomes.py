@@ -39,6 +39,8 @@ def describe_reason(outcome: Outcome) -> str:
     """Return why there is no delivery, or "" if there is one."""
     if outcome.reason is None:
         return ""
+    if outcome.is_subscribed_later:
+        return gettext("The endpoint was not subscribed to the event at the time.")
     sentences = [str(REASON_MESSAGES[outcome.reason]), *map(translated, outcome.conditions)]
     if outcome.by_current_settings:
         sentences.append(gettext("This is by the current settings, which may have changed since the event."))

@@ -5,8 +5,6 @@ from typing import Any, Final
 
 from django.utils.translation import gettext
 
-from ..core.json.stored_json import read_spans
-from ..core.retries.retry import count_held_seconds
 from ..db.transactions import db_now
 from ..models import Delivery, Endpoint
 from ..ops.undelivered.account import load_account
@@ -17,6 +15,8 @@ from .webhook import get_waiting_reason
 
 # The pages do not point out a shorter wait, or a cause that took less time.
 LATE_SECONDS: Final = 10
+# An endpoint's page does not point out a shorter wait that a pause or a suspension has caused.
+LONG_HOLD_SECONDS: Final = 15 * 60
 
 
 def format_wait(seconds: float) -> str:
@@ -49,9 +49,7 @@ def describe_delivery_wait(delivery: Delivery, settings_url: str = "") -> dict[s
 
 
 def _list_stored_causes(delivery: Delivery, wait: Wait) -> list[str]:
-    pauses = read_spans(delivery.endpoint.state.held_spans)
-    paused_seconds = count_held_seconds(pauses, wait.since.timestamp())
-    paused_seconds -= count_held_seconds(pauses, wait.until.timestamp())
+    paused_seconds = wait.count_held_seconds(delivery.endpoint)
     outbox_seconds = (delivery.created_at - wait.since).total_seconds()
     causes = {
         gettext("The event was queued only after {span}."): outbox_seconds,
@@ -63,7 +61,9 @@ def _list_stored_causes(delivery: Delivery, wait: Wait) -> list[str]:
 def describe_endpoint_waits(endpoint: Endpoint, now: datetime) -> dict[str, Any]:
     """Return the context of `parts/endpoint_waits.html`. It is empty if all waits were short."""
     waits = summarize_waits(endpoint, now)
-    if waits is None or waits.longest.seconds < LATE_SECONDS:
+    if waits is None or (
+        waits.max_unheld_seconds < LATE_SECONDS and waits.longest.seconds < LONG_HOLD_SECONDS
+    ):
         return {}
     return {
         "waits": waits,

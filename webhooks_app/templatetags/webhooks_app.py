@@ -169,10 +169,10 @@ def estimated_ms(milliseconds: int | None) -> str:
 
 
 @register.filter
-def old_secret_expiry(endpoint: Endpoint) -> datetime | None:
-    """Return when the last of an endpoint's replaced secrets expires, or None if none is still valid."""
+def old_secret_expiries(endpoint: Endpoint) -> list[datetime]:
+    """Return when each of an endpoint's replaced secrets that are still valid expires, in order."""
     expiry_times = endpoint.secrets.filter(expires_at__gt=timezone.now()).values_list("expires_at", flat=True)
-    return max(filter(None, expiry_times), default=None)
+    return sorted(filter(None, expiry_times))
 
 
 @register.filter

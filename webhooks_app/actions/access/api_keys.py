@@ -175,6 +175,8 @@ def _validate_scope(scope: object, scope_id: object) -> None:
     if scope == "platform" and scope_id is not None:
         raise InvalidValue("scope_id", "must be omitted for the platform scope")
     if scope != "platform":
+        if scope_id is None:
+            raise InvalidValue("scope_id", f"is required for the {scope} scope")
         fields.clean_text("scope_id", scope_id, at_most=MAX_ID_LENGTH)
 
 

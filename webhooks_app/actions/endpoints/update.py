@@ -10,7 +10,7 @@ from ... import conf
 from ...core.addresses.ssrf import Target
 from ...core.events.envelope import format_timestamp
 from ...core.filters.conditions import format_filter
-from ...core.matching.narrowing import admits_more, is_narrowing
+from ...core.matching.narrowing import admits_more, is_narrowing, is_widening
 from ...core.matching.subscriptions import find_uncovered_patterns
 from ...db import transactions
 from ...destinations.kinds import get_destination_type
@@ -61,7 +61,7 @@ def retarget(
     actor: Actor,
     endpoint: Endpoint,
     state: EndpointState,
-    target: Target,
+    url: str,
     *,
     retarget_pending: bool,
     now: datetime,
@@ -90,10 +90,12 @@ def retarget(
         "last_success_at": None,
         "tested_at": None,
     }
+    if state.has_worked:  # Without the success that followed it, the last failure would seem unresolved.
+        columns |= {"last_failure_at": None, "last_error": ""}
     if must_verify_new_url():
         columns |= _require_verification(actor, endpoint, state, now)
     start_generation(actor, endpoint, state, columns, cause="url_changed", now=now)
-    return {"old": _extract_host(endpoint.url), "new": target.host_names, "retargeted": has_pending}
+    return {"old": _extract_host(endpoint.url), "new": _extract_host(url), "retargeted": has_pending}
 
 
 def must_verify_new_url() -> bool:
@@ -390,16 +392,19 @@ def _apply_changes(
         start_generation(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
     if columns.keys() & ADMISSION_FIELDS:
         change_state(state, {})  # Make a worker poll the endpoint.
+    if is_widening(vars(endpoint), columns):
+        change_state(state, {"widened_at": now})
     partner_id = get_configuring_partner_id(actor, endpoint.tenant_id)
     if partner_id is not None and (url_change is not None or columns.keys() & RECIPIENT_FIELDS):
         # Record the partner that configures the endpoint. A later change by the tenant or the operator does
         # not clear the value, because the partner may still know a header or the secret.
         columns["chosen_by_partner"] = partner_id
     if url_change is not None:
-        columns["url"], new_target = url_change
+        columns["url"] = url_change.url
         columns["kind"] = get_destination_type(columns["url"])
+        details["fields"] = sorted([*details["fields"], "url"])
         details["host"] = retarget(
-            actor, endpoint, state, new_target, retarget_pending=retarget_pending, now=now
+            actor, endpoint, state, url_change.url, retarget_pending=retarget_pending, now=now
         )
     if url_change is not None or ("format" in columns and not endpoint.sealed_url):
         url, format_name = columns.get("url", endpoint.url), columns.get("format", endpoint.format)

@@ -180,7 +180,7 @@ class WebhookViewSet(ApiViewSet):
     def destroy(self, request: Request, id: str) -> Response:
         """Delete a webhook.
 
-        Stops its pending deliveries and destroys its secrets.
+        Stops its pending deliveries and destroys its secrets. Its deliveries are no longer listed.
         """
         delete_endpoint(
             self.actor, get_endpoint(self.actor, id), check=build_if_match_check(request._request)

@@ -16,6 +16,7 @@ from typing import Final, cast
 
 from ..chat.errors import CHAT_ERRORS
 from ..extensions import RENDER_ERRORS
+from ..http.queries import MASK
 from ..pull import FAILED_BY_CONSUMER, NOT_ACKNOWLEDGED
 from ..retries.retry import is_clock_error
 from ..states import EXPIRED, AttemptResult
@@ -337,6 +338,8 @@ def _explain_redirect(result: AttemptResult, possessive: str, host: str) -> Caus
     url = _SECRET_URL_PARTS.sub("", location)
     if len(url) > MAX_REDIRECT_URL_LENGTH:
         url = f"{url[:MAX_REDIRECT_URL_LENGTH]}…"
+    if location.partition("#")[0].partition("?")[2]:
+        url += f"?{MASK}"
     return Cause("redirect", message, fix, redirect_url=url)
 
 

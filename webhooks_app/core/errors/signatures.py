@@ -13,6 +13,9 @@ from typing import Final
 from ..text.texts import Text, describe_time, join_texts, translatable
 from .causes import Cause, FixedBy, show_only_status
 
+# In a signature test, these status codes show that the receiver rejected the invalid signature. Others,
+# such as 404 or 429, are also returned by a server that verifies nothing.
+REJECTION_STATUSES: Final = frozenset({400, 401, 403})
 _UNAUTHORIZED: Final = "status_401"
 # What else to check, for each cause that a rejected signature can have.
 _OTHER_CHECKS: Final[Mapping[str, Text]] = {
@@ -69,6 +72,19 @@ def add_signature_advice(cause: Cause, *, has_secret: bool, key_ended_at: dateti
         cause = replace(reword_unauthorized(cause), short_fix=join_texts(sentences))
     fix = join_texts([*sentences, _OTHER_CHECKS[cause.code]])
     return replace(cause, fix=fix, concerns_signature=True)
+
+
+def accepts_valid_signatures(statuses: Iterable[int]) -> bool:
+    """Return whether a receiver has accepted a validly signed request, and has not rejected one since.
+
+    `statuses` are its responses to such requests, newest first.
+    """
+    for status in statuses:
+        if status in REJECTION_STATUSES:
+            return False
+        if 200 <= status < 300:
+            return True
+    return False
 
 
 def excuse_forged_test(cause: Cause) -> Cause:

@@ -29,6 +29,11 @@ def is_narrowing(old: Mapping[str, Any], changes: Mapping[str, Any]) -> bool:
     )
 
 
+def is_widening(old: Mapping[str, Any], changes: Mapping[str, Any]) -> bool:
+    """Return whether an event that matches an endpoint's changed fields may not match the old ones."""
+    return is_narrowing({**old, **changes}, {name: old[name] for name in changes if name in old})
+
+
 def may_predate_narrowing(created: float, narrowed_at: datetime | None) -> bool:
     """Return whether a delivery that was created at this Unix time may have matched a wider subscription."""
     return narrowed_at is not None and created <= (narrowed_at + MAX_UPDATE_DURATION).timestamp()

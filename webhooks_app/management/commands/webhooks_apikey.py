@@ -9,7 +9,7 @@ from django.utils import timezone
 from ...actions.access.actor import EVENTS_WRITE, PERMISSIONS, SCOPES, operator
 from ...actions.access.api_keys import create_api_key, revoke_api_key
 from ...actions.access.visible import visible_api_keys
-from ...actions.endpoints.advice import get_tenant_case_warnings
+from ...actions.endpoints.advice import get_case_warnings
 from ...core.text.trimming import trim
 from ...core.text.untrusted import escape_unprintable
 from ...models import ApiKey
@@ -70,7 +70,7 @@ class Command(DatabaseCommand):
             expires_at=None if days is None else timezone.now() + timedelta(days=days),
         )
         self.stderr.write(f"Created {created.api_key.public_id}. Store the key now. It is not shown again.")
-        for warning in get_tenant_case_warnings(scope_id if scope == "tenant" else None):
+        for warning in get_case_warnings(scope, scope_id or None):
             self.stderr.write(escape_unprintable(warning))
         self.stdout.write(created.key)
 

@@ -14,6 +14,8 @@ from tests.browser.scene import BROKEN
 from tests.support.actions.builders import make_event
 from tests.support.pages import rows
 from tests.support.pages.admin import list_url, settings_url, verb_url
+from webhooks_app.actions.access.api_keys import create_api_key
+from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import Delivery, Job
 
 
@@ -80,7 +82,7 @@ def test_help_text_has_room(scene, page):
     assert text["y"] - (field["y"] + field["height"]) >= 4
 
 
-def test_inbound_events_fit_a_laptop(scene, page, configure):
+def test_lists_fit_a_laptop(scene, page, configure):
     configure(INBOUND_SECRETS={"stripe": "whsec_test"})
     rows.inbound(
         event_id="evt_1NG8Du2eZvKYlo2CUI79vXWy",
@@ -91,9 +93,14 @@ def test_inbound_events_fit_a_laptop(scene, page, configure):
         next_at=timezone.now(),
     )
     page.set_viewport_size({"width": 1280, "height": 800})
-    page.goto(list_url("inboundevent"))
-    (PICTURES / "inbound-laptop.png").write_bytes(page.screenshot())
-    assert page.locator(".results").evaluate("box => box.scrollWidth - box.clientWidth") == 0
+    rows.entry()
+    create_api_key(rows.OPERATOR, name="Nightly sync", scope="tenant", scope_id="acme")
+    endpoint = scene.webhook("acme", "Order sync")
+    recover(rows.OPERATOR, endpoint, since=endpoint.created_at)
+    for model in ("inboundevent", "outboxentry", "apikey", "job"):
+        page.goto(list_url(model))
+        (PICTURES / f"{model}-laptop.png").write_bytes(page.screenshot())
+        assert page.locator(".results").evaluate("box => box.scrollWidth - box.clientWidth") == 0, model
 
 
 @pytest.mark.usefixtures("browser")

@@ -129,7 +129,7 @@ def test_the_audit_has_both_hosts_and_no_more_of_the_url():
     details = last_audit().details
     assert details["host"]["old"] == "hooks.customer.com"
     assert details["host"]["new"] == "other.customer.com"
-    assert details["fields"] == ["description", "headers"]
+    assert details["fields"] == ["description", "headers", "url"]
     assert details["headers"] == ["X-Key"]
     assert "s3cr3t" not in str(details)
     assert "S3CRET" not in str(details)

@@ -84,7 +84,7 @@ def test_changes_are_audited(boss: Client) -> None:
     boss.post("/admin/webhooks_app/tenant/acme/delete/", {"post": "yes"})
     entries = AuditEntry.objects.order_by("id").values_list("action", "target_type", "target_id", "details")
     no_rate = {"rate_per_second": None, "rate_burst": None}
-    last = {"partner_id": None, "retention_days": 1, "suspended_at": None, **no_rate}
+    last = {"partner_id": None, "retention_days": 1, "suspended_at": None, "removed_at": None, **no_rate}
     assert list(entries) == [
         ("partner.added", "partner", "umbrella", {"suspended_at": None}),
         ("tenant.added", "tenant", "acme", {**last, "partner_id": "umbrella", "retention_days": 7}),

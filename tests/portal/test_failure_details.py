@@ -46,7 +46,7 @@ def test_endpoint_lists_show_each_exact_cause(visitor, admin_client):
 @pytest.mark.slow
 def test_redirect_target_requires_access_to_responses(visitor, admin_client, client):
     delivery = fail("redirect", 301, [["Location", "https://user:pw@new.example/<in>?token=1"]])
-    target = 'Redirect target: <span class="wh-url">https://new.example/&lt;in&gt;</span>'
+    target = 'Redirect target: <span class="wh-url">https://new.example/&lt;in&gt;?********</span>'
     for path in ("", f"{delivery.endpoint.public_id}/", f"deliveries/{delivery.public_id}/"):
         assert target in visitor("jo@acme").get(f"/portal/{path}").text
     user = User.objects.create_user("support", is_staff=True)

@@ -233,7 +233,7 @@ def test_missed_events_have_one_reason_each(visitor):
     page = visitor("jo@acme!").get(f"{ROOT}{endpoint.public_id}/missed/?earlier=1")
     assert re.findall(r"order (\d) (.*?\.)", text_of(page)) == [
         ("3", "The endpoint was disabled at the time."),
-        ("2", "No reason is known."),
+        ("2", "The endpoint was not subscribed to the event at the time."),
         ("1", "The endpoint was added after the event."),
     ]
 

@@ -37,7 +37,7 @@ def test_submission_that_an_earlier_release_has_handled_is_not_repeated(visitor,
     endpoint = endpoints.create_pull(["order.*"], tenant="acme").endpoint
     client = visitor("jo@acme")
     path = ADD if action == "add" else f"/portal/{endpoint.public_id}/{action}/"
-    fields = fill_in(client, path)
+    fields = fill_in(client, f"{path}?rotate=1" if action == "consumer" else path)
     assert client.post(path, fields).status_code == 200
     # This is what 0.11.0 stores.
     IdempotencyRecord.objects.update(key=f"portal:{fields['once']}", fingerprint="", headers={})

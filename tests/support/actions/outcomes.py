@@ -8,7 +8,7 @@ from django.utils import timezone
 from tests.support.actions.builders import OPERATOR
 from webhooks_app import cancel_event, emit, endpoints
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.models import OutboxEntry
+from webhooks_app.models import EndpointState, OutboxEntry
 from webhooks_app.worker import inline
 
 LARGE = {"data.total": {"$gte": 100}}
@@ -55,6 +55,7 @@ def build_every_reason(url="https://hooks.customer.com/in"):
     paid = publish(1001)
     cases = {reason: (paid, 1001, f"Hook {reason}") for reason in (*options, "unknown", "added_later")}
     endpoints.update(edited, event_types=["order.*"])
+    EndpointState.objects.update(widened_at=None)  # Otherwise, the pages would explain it.
     add(url, description="Hook added_later")
 
     cases["payload_removed"] = (publish(1002, identity="ann"), 1002, "Hook filter")

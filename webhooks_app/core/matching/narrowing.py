@@ -30,8 +30,8 @@ def is_narrowing(old: Mapping[str, Any], changes: Mapping[str, Any]) -> bool:
 
 
 def is_widening(old: Mapping[str, Any], changes: Mapping[str, Any]) -> bool:
-    """Return whether an event that matches an endpoint's changed fields may not match the old ones."""
-    return is_narrowing({**old, **changes}, {name: old[name] for name in changes if name in old})
+    """Return whether changed fields add event types, identities or channels. Filters are not compared."""
+    return is_narrowing({**old, **changes}, {**old, "filter": None})
 
 
 def may_predate_narrowing(created: float, narrowed_at: datetime | None) -> bool:

@@ -8,7 +8,7 @@ from ._concurrently import AddField
 class Migration(migrations.Migration):
     atomic = False
 
-    dependencies = [("webhooks_app", "0076_isolated_handlers")]
+    dependencies = [("webhooks_app", "0078_payload_retention")]
 
     operations = [
         AddField(model_name="endpointstate", name="widened_at", field=models.DateTimeField(null=True)),

@@ -40,7 +40,7 @@ class Monitor:
 
     def failures(self, subject):
         """Return the messages of the doctor's failed checks about a subject."""
-        findings = [row for name, check in CHECKS if name == subject for row in check()]
+        findings = [row for name, check, _ in CHECKS if name == subject for row in check()]
         return [row.message for row in findings if row.level is Level.FAILED]
 
     def alerts(self):

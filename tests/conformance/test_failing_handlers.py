@@ -65,7 +65,7 @@ def receive(event_type="invoice.paid", **columns):
 
 
 def find_problems():
-    findings = [row for name, check in CHECKS if name.startswith("inbound") for row in check()]
+    findings = [row for name, check, _ in CHECKS if name.startswith("inbound") for row in check()]
     return [row for row in findings if row.level is not Level.OK]
 
 

@@ -144,5 +144,5 @@ def test_every_event_is_handled_or_reported(
 
 
 def list_inbound_problems():
-    findings = [row for name, check in CHECKS if name.startswith("inbound") for row in check()]
+    findings = [row for name, check, _ in CHECKS if name.startswith("inbound") for row in check()]
     return [finding for finding in findings if finding.level is not Level.OK]

@@ -171,7 +171,9 @@ def test_scanned_installation_stays_quiet(settings, caplog, clock):
 
     def diagnose():
         run_sweep("default")
-        return [finding.level for name, check in CHECKS if name.startswith("inbound") for finding in check()]
+        return [
+            finding.level for name, check, _ in CHECKS if name.startswith("inbound") for finding in check()
+        ]
 
     before = diagnose()
     client = Client()

@@ -229,7 +229,7 @@ def test_open_connection_that_outlasts_the_start(operation, customers, respond):
     respond(customers, DNS)
     operation.run(20, step=10, busy=customers)
     assert operation.is_reported()
-    assert "3 of 3" in build_overview().findings[1].message
+    assert "3 of 3" in build_overview().findings[0].message
 
 
 @pytest.mark.parametrize("quiet_minutes", [1, 10])

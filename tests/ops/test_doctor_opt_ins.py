@@ -28,7 +28,7 @@ def opt_in(**options: Any) -> Endpoint:
 
 
 def diagnose() -> list[Finding]:
-    return list(dict(CHECKS)["personal fields"]())
+    return [finding for name, check, _ in CHECKS if name == "personal fields" for finding in check()]
 
 
 @pytest.mark.parametrize("options", [{}, SNAPSHOT], ids=["fat", "snapshot"])

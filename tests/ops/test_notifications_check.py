@@ -16,7 +16,8 @@ pytestmark = pytest.mark.django_db
 
 
 def read_levels():
-    return [str(finding.level) for finding in dict(doctor.CHECKS)["notifications"]()]
+    (check,) = (row.check for row in doctor.CHECKS if row.subject == "notifications")
+    return [str(finding.level) for finding in check()]
 
 
 def read_age_minutes():

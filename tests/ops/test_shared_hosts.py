@@ -31,7 +31,7 @@ def add_endpoints(count, *, tenant="t{}", host=HOST, error="timeout", minutes=5,
 
 
 def check_hosts():
-    return list(dict(CHECKS)[SUBJECT]())
+    return [finding for name, check, _ in CHECKS if name == SUBJECT for finding in check()]
 
 
 @pytest.mark.parametrize("error", ["timeout", "connect"])

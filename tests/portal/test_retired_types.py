@@ -78,7 +78,8 @@ def test_admin_and_doctor_list_retired_subscriptions(admin_client, pattern):
         f"endpoints that subscribe only to retired types: 1, including {only.public_id}",
         f"endpoints that subscribe to the retired {pattern} and other types: 1, including {mixed.public_id}",
     ]
-    assert [finding.message for finding in dict(CHECKS)["retired types"]()] == expected * is_retired
+    (check,) = (row.check for row in CHECKS if row.subject == "retired types")
+    assert [finding.message for finding in check()] == expected * is_retired
 
 
 def test_subscription_is_marked_and_stays_editable(editor):

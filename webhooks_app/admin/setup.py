@@ -38,7 +38,7 @@ def get_setup(overview: Overview) -> Setup | None:
     has_history = any(model.objects.exists() for model in (Event, Statistic))
     if has_history and overview.webhooks:
         return None
-    problems = [finding for finding in overview.findings if finding.level is not Level.OK]
+    problems = overview.findings
     worker_problem = next((finding for finding in problems if finding.subject == SWEEP_SUBJECT), None)
     has_other_problems = bool(overview.subscriptions) or any(each is not worker_problem for each in problems)
     # Query the outbox databases only if there are no other problems, because one of those problems could be

@@ -15,7 +15,7 @@ from tests.conformance.simulation import OK, SERVER_ERROR, busy
 from tests.support.ops.prometheus import Prometheus
 from tests.support.plugins.servers import requires
 from tests.week import host
-from webhooks_app import endpoints
+from webhooks_app import endpoints, pause_sending, resume_sending
 from webhooks_app.destinations.kinds import get_batch_limits
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, Partner, Tenant
@@ -33,6 +33,7 @@ SLOW = {"per_second": 0.001}
 HELD_MESSAGES = {
     "paused": "The endpoint is paused.",
     "suspended": "The customer is suspended.",
+    "sending_paused": "We have paused sending, so events are delayed on our side.",
     "breaker": "Deliveries are on hold after repeated failures.",
     "retry_after": "The receiving server asked for a pause until",
 }
@@ -94,6 +95,12 @@ def suspend_through_tenancy(simulation, product):
     simulation.subscribe("standard")
     host.troubles.add((host.Kind.SUSPENSION, "acme"))
     return host.troubles.clear
+
+
+def pause_all(simulation, product):
+    simulation.subscribe("standard")
+    pause_sending()
+    return resume_sending
 
 
 def open_breaker(simulation, product):
@@ -181,6 +188,7 @@ WAITS = [
     Wait(suspend_tenant, ("suspended",), "suspended", "Suspended"),
     Wait(suspend_partner, ("suspended",), "suspended", "Suspended"),
     Wait(suspend_through_tenancy, ("suspended",), "suspended", "Suspended"),
+    Wait(pause_all, ("sending_paused",), "stalled", "Delayed", ("WebhookSendingPaused",)),
     Wait(open_breaker, ("breaker",), "failing", "Failing", ("WebhookFailing",)),
     Wait(ask_for_delay, ("retry_after",), "held", "Failing"),
     Wait(leave_to_consumer, ("pulled",), "queued", "New"),
@@ -224,7 +232,7 @@ def assert_quiet(monitor):
     (finding,) = check_deliveries()
     assert finding.level == "ok", finding.message
     assert not find_outages(), "The heartbeat has stopped."
-    assert all(text.startswith("acme's server") for text in monitor.alerts())
+    assert all(text.startswith(("acme's server", "Sending: paused")) for text in monitor.alerts())
 
 
 def find_hold_names():
@@ -243,7 +251,7 @@ def check_pages(wait, endpoint, admin_client):
         admin_client.get(reverse("admin:webhooks_app_endpoint_change", args=[endpoint.pk])),
     ):
         assert re.search(r'class="wh-pill.*?</svg>\s*([\w ]*\w)', page.text, re.DOTALL)[1] == wait.status
-        assert "Delayed since" not in page.text
+        assert ("Delayed since" in page.text) == (wait.start is pause_all)
     assert admin_client.get(reverse("admin:app_list", args=["webhooks_app"])).status_code == 200
     messages = [text for name, text in HELD_MESSAGES.items() if name in wait.holds]
     for page in (

@@ -99,6 +99,7 @@ UNMEASURED = {
     "Its job is to compare every entry of an outbox with the events.": ("command webhooks_recover_outbox",),
     "It is a client of the REST API's lists, which have workloads.": ("command webhooks_listen",),
     "Its job is to visit all tenants, endpoints, secrets or sequence counters, or those of a file.": (
+        "admin job_*_sending",
         "api POST broadcast-list",
         "command webhooks_advance_sequences",
         "command webhooks_copy_sequences",
@@ -106,6 +107,7 @@ UNMEASURED = {
         "command webhooks_isolate_copy",
         "command webhooks_pin",
         "command webhooks_reseal",
+        "command webhooks_sending",
         "job broadcast",
     ),
 }

@@ -20,6 +20,7 @@ from ..pages.webhook import OUTCOMES, build_day_chart, get_success_rate
 from . import display
 from .base import staff_actor
 from .repairs import list_repair_links
+from .sending_pause import find_pause_url
 from .setup import get_setup
 from .status_texts import summarize_endpoints
 
@@ -39,6 +40,7 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
         "job_reports": [(job, describe_job(job)) for job in overview.jobs],
         "may_see_inbound": context["request"].user.has_perm("webhooks_app.view_inboundevent"),
         "repair_links": list_repair_links(site, context["request"]),
+        "pause_url": find_pause_url(site, context["request"], is_paused=overview.is_sending_paused),
         "tables": _get_changelist_links(site, context["request"]),
     }
 

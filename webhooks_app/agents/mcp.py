@@ -39,6 +39,7 @@ from ..core.matching.subscriptions import ATTEMPT_EXHAUSTED, NONE
 from ..core.secrets.references import contains_reference
 from ..core.states import UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
+from ..db.sending_pause import check_sending_not_paused
 from ..destinations import https
 from ..destinations.base import Message
 from ..destinations.config import EndpointConfig, load_configs
@@ -426,6 +427,7 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
 
     If the check fails, raise Refusal. A new endpoint is also deleted.
     """
+    check_sending_not_paused()
     nonce = url_verification.new_challenge()
     with limit_slow_operation(actor, VERIFICATION_TIMEOUT_SECONDS):
         result = _send_control_message(_load_config(endpoint), {"type": "verification", "challenge": nonce})

@@ -144,6 +144,11 @@ ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
         "The webhook's tenant or partner is suspended",
         "Wait until the operator ends the suspension. Held deliveries are sent then.",
     ),
+    "sending_paused": ErrorKind(
+        409,
+        "The operator has paused all sending",
+        "Try again when it has resumed. Held deliveries are sent then.",
+    ),
     "too_many_secrets": ErrorKind(
         409,
         "The webhook has the maximum number of active secrets",

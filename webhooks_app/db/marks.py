@@ -9,10 +9,20 @@ from .transactions import Tx
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
+def encode_mark(at: datetime) -> int:
+    """Return the value that stores a time."""
+    return (at - _EPOCH) // timedelta(microseconds=1)
+
+
+def decode_mark(value: int) -> datetime:
+    """Return the time that a value stores."""
+    return _EPOCH + timedelta(microseconds=value)
+
+
 def read_marks(*names: str) -> dict[str, datetime]:
     """Return the times of those marks that have been set."""
     rows = PipelineLock.objects.filter(name__in=names)
-    return {name: _EPOCH + timedelta(microseconds=value) for name, value in rows.values_list("name", "value")}
+    return {name: decode_mark(value) for name, value in rows.values_list("name", "value")}
 
 
 def set_mark(tx: Tx, name: str, at: datetime) -> None:
@@ -24,5 +34,5 @@ def set_mark(tx: Tx, name: str, at: datetime) -> None:
         ON CONFLICT (name) DO UPDATE
         SET value = excluded.value
         """,
-        {"name": name, "value": (at - _EPOCH) // timedelta(microseconds=1)},
+        {"name": name, "value": encode_mark(at)},
     )

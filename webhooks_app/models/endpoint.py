@@ -323,6 +323,8 @@ class EndpointState(models.Model):
     held_from = models.DateTimeField(
         null=True, help_text="When the current pause or suspension first held a delivery."
     )
+    # The start of the pause of all sending, if a worker has found that only this holds the deliveries.
+    sending_paused_at = models.DateTimeField(null=True)
     held_spans = models.JSONField(
         null=True,
         help_text="Earlier holds as Unix times. They do not count toward the retry window.",
@@ -444,9 +446,15 @@ class EndpointState(models.Model):
     def is_suspended(self) -> bool:
         """Whether workers hold the deliveries because the endpoint's owner is suspended.
 
-        A pause and a failed lookup of the owner set `held_from` too.
+        Both kinds of pause and a failed lookup of the owner set `held_from` too.
         """
-        return self.held_from is not None and self.blocked_at is None and not self.paused
+        has_other_cause = self.paused or self.sending_paused_at or self.blocked_at
+        return self.held_from is not None and not has_other_cause
+
+    @property
+    def is_held_by_sending_pause(self) -> bool:
+        """Whether workers hold the deliveries only because all sending is paused."""
+        return self.held_from is not None and self.sending_paused_at is not None and not self.paused
 
     @property
     def is_not_polled(self) -> bool:

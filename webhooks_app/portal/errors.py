@@ -47,6 +47,10 @@ ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
         _("Ask your account administrator for access."),
     ),
     "rate_limited": (_("Too many requests."), _("Wait a minute, then try again.")),
+    "sending_paused": (
+        _("We have paused sending, so events are delayed on our side."),
+        _("Try again when we have resumed."),
+    ),
     "storage_quota_exceeded": (
         _("Your storage quota has been reached."),
         _("Try again later, or contact support to increase the quota."),

@@ -85,6 +85,13 @@ groups:
           summary: Due work is making no progress
           description: Run webhooks_doctor to find the cause.
 
+      - alert: WebhookSendingPaused
+        expr: webhook_sending_paused_seconds > 900
+        labels: {severity: ticket}
+        annotations:
+          summary: All sending has been paused for more than 15 minutes
+          description: When the maintenance is over, run webhooks_sending resume.
+
       - alert: WebhookNetworkDown
         expr: webhook_stalled{work="network"} > 0
         for: 5m

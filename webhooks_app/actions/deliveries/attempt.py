@@ -14,6 +14,7 @@ from ...core.pull import QUEUED
 from ...core.retries.decide import is_render_error
 from ...core.states import AttemptResult
 from ...db import transactions
+from ...db.sending_pause import check_sending_not_paused
 from ...db.tenancy import check_not_suspended
 from ...destinations import batches
 from ...destinations.base import Message, SentRequest
@@ -53,16 +54,16 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
 
     If the attempt succeeds, a pending delivery is marked as delivered. If the receiver responds with the
     header `webhook-delivery: abort-message` to stop the retries, a pending delivery ends as
-    `failed_permanent`. Any other failure leaves the delivery's state and retry schedule unchanged. Pauses,
-    circuit breakers and delivery rate limits do not apply.
+    `failed_permanent`. Any other failure leaves the delivery's state and retry schedule unchanged. The
+    endpoint's pause, circuit breakers and delivery rate limits do not apply.
 
     The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
 
     Raises:
         Conflict: The code is `delivery_in_flight`, `webhook_disabled`, `tenant_suspended`, `not_subscribed`,
             `event_delayed` or, for an event that is expired, canceled, past its retention or erased,
-            `event_unavailable`. It is `pull_endpoint` if the endpoint has no URL, and `unsupported_server`
-            under gevent or eventlet.
+            `event_unavailable`. It is `pull_endpoint` if the endpoint has no URL, `sending_paused` while all
+            sending is paused, and `unsupported_server` under gevent or eventlet.
         NotFound: The delivery does not exist or is outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay` or a sensitive event type's permission.
         QuotaExceeded: The storage quota is used up. Nothing was sent.
@@ -109,6 +110,7 @@ def _is_unrendered(attempt: Attempt) -> bool:
 
 
 def _check_server_can_send() -> None:
+    check_sending_not_paused()
     if has_green_sockets():
         raise Conflict(
             "test events and resends are not available, because this server runs under gevent or eventlet",
@@ -200,8 +202,8 @@ def send_test(
         is_realistic: Send `REALISTIC_TEST_DATA` to an HTTP receiver, unless the test can enable the endpoint.
 
     Raises:
-        Conflict: The tenant or partner is suspended (`tenant_suspended`), or the process runs under gevent or
-            eventlet (`unsupported_server`).
+        Conflict: The tenant or partner is suspended (`tenant_suspended`), all sending is paused
+            (`sending_paused`), or the process runs under gevent or eventlet (`unsupported_server`).
         InvalidRequest: `event_type` is not registered, has no example that matches its schema, or is not
             available in `version`.
         NotFound: The endpoint is deleted or outside the actor's scope.

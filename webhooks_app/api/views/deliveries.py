@@ -117,6 +117,7 @@ class DeliveryViewSet(ApiViewSet):
             "pull_endpoint",
             "event_unavailable",
             "event_delayed",
+            "sending_paused",
             "unsupported_server",
         ),
         is_expensive=True,

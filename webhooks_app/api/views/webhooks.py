@@ -321,7 +321,13 @@ class WebhookViewSet(ApiViewSet):
         permission=WEBHOOKS_REPLAY,
         request=serializers.TestWebhook,
         response=Attempt,
-        errors=("webhook_not_found", "tenant_suspended", "webhook_disabled", "unsupported_server"),
+        errors=(
+            "webhook_not_found",
+            "tenant_suspended",
+            "webhook_disabled",
+            "sending_paused",
+            "unsupported_server",
+        ),
         is_expensive=True,
     )
     @action(detail=True, methods=["post"])

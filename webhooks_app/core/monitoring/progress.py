@@ -25,6 +25,12 @@ TENANCY_STALL: Final = Cause(
     _NO_ACTION,
     FixedBy.SENDER,
 )
+SENDING_PAUSED_CAUSE: Final = Cause(
+    "sending_paused",
+    translatable("We have paused sending, so events are delayed on our side."),
+    translatable("They are sent when we resume. No change to the receiver is required."),
+    FixedBy.SENDER,
+)
 NOT_POLLED_CAUSE: Final = Cause(
     "not_polled",
     translatable("No consumer is polling this endpoint."),

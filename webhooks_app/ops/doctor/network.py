@@ -8,6 +8,7 @@ from django.utils.timezone import localtime
 
 from ...core.monitoring.network import MIN_REPORTED_DURATION
 from ...db import transactions
+from ...db.sending_pause import find_pause_start
 from ...pipeline.record.outages import (
     count_customers,
     find_outage,
@@ -30,7 +31,7 @@ RECOVERY_ADVICE: Final = (
 def check_network() -> Iterator[Finding]:
     """Yield a finding if the network has been down for a few minutes."""
     outage = find_outage()
-    if outage is None:
+    if outage is None or find_pause_start():  # During a pause, no host has a chance to respond.
         return
     if transactions.db_now() - max(outage.since, outage.responded_at) < MIN_REPORTED_DURATION:
         return

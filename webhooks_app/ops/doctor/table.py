@@ -16,12 +16,14 @@ from . import (
     notifications,
     privacy,
     pruning,
+    sending_pause,
     versions,
     wake_ups,
 )
 from .finding import Check
 
 DELIVERIES_HEADLINE: Final = "Deliveries are delayed"
+PAUSE_HEADLINE: Final = "All sending is paused"
 INBOUND_HEADLINE: Final = "Some webhooks from providers have not been handled"
 
 
@@ -55,6 +57,7 @@ CHECKS: Final = (
     Diagnostic("databases", database.check_databases),
     Diagnostic("databases", database.check_writes),
     Diagnostic("databases", database.check_sequences),
+    Diagnostic(sending_pause.SUBJECT, sending_pause.check_pause, Monitoring(PAUSE_HEADLINE, "check_pause")),
     Diagnostic("broker", environment.check_broker),
     Diagnostic(wake_ups.SUBJECT, wake_ups.check_wake_ups),
     Diagnostic(

@@ -25,6 +25,8 @@ from ...core.pull import PULL, adapt_policy
 from ...core.retries.breaker import begin_probe
 from ...core.retries.rate import Rate, clamp_rate
 from ...core.retries.retry import add_hold_span
+from ...db.marks import decode_mark
+from ...db.sending_pause import PAUSE_MARK
 from ...db.tenancy import (
     UNKNOWN_RETENTION_DAYS,
     has_left_partner,
@@ -71,7 +73,7 @@ MAX_EXPIRED_LEASES = 3
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 
 # `Dialect.bind()` replaces `LOOKUP(value)` with a form of the value that keeps the join on its index.
-_READ_ENDPOINTS = """
+_READ_ENDPOINTS = f"""
     SELECT
         e.id,
         e.public_id,
@@ -95,7 +97,8 @@ _READ_ENDPOINTS = """
         e.receipts IS TRUE AS receipts,
         e.batch,
         t.rate_per_second AS tenant_per_second,
-        t.rate_burst AS tenant_burst
+        t.rate_burst AS tenant_burst,
+        (SELECT value FROM webhooks_app_pipelinelock WHERE name = '{PAUSE_MARK}') AS pause_mark
     FROM webhooks_app_endpoint e
     LEFT JOIN webhooks_app_tenant t ON t.id = LOOKUP(e.tenant_id)
     LEFT JOIN webhooks_app_partner p ON p.id = LOOKUP(COALESCE(e.partner_id, t.partner_id))
@@ -137,6 +140,7 @@ class _EndpointRow(NamedTuple):
     batch: str | None
     tenant_per_second: float | None
     tenant_burst: int | None
+    pause_mark: int | None
 
 
 class _Tenancy(NamedTuple):
@@ -241,6 +245,7 @@ def _build_snapshot(
         partner_changed=state.enabled and row.id in tenancy.partner_changed,
         suspended=bool(row.suspended) or tenancy.suspended,
         lookup_failed=tenancy is _UNAVAILABLE,
+        sending_paused_at=None if row.pause_mark is None else decode_mark(row.pause_mark),
         ordering=row.ordering,
         max_in_flight=row.max_in_flight,
         min_in_flight=row.min_in_flight,
@@ -383,8 +388,9 @@ def track_pause(endpoint: EndpointSnapshot, now: datetime) -> None:
     to track them or update deliveries.
     """
     state = endpoint.state
+    state.sending_paused_at = None if endpoint.suspended or state.paused else endpoint.sending_paused_at
     if endpoint.is_paused_or_suspended:
-        state.held_from = state.held_from or now
+        state.held_from = state.held_from or endpoint.sending_paused_at or now
         if endpoint.lookup_failed:  # This holds the deliveries too, but it is a stall.
             state.blocked_at = state.blocked_at or now
         else:

@@ -24,6 +24,7 @@ from ...core.monitoring.network import (
 )
 from ...core.pull import PULL
 from ...db.marks import read_marks
+from ...db.sending_pause import find_pause_start
 from ...models import AuditEntry, Endpoint, EndpointState, PipelineLock
 
 # The marks of the latest outage's period.
@@ -186,5 +187,5 @@ def is_unsettled() -> bool:
 
 
 def are_failures_excused() -> bool:
-    """Return whether an outage postpones everything that treats failures as the receivers' fault."""
-    return is_unsettled() or find_outage() is not None
+    """Return whether an outage or a pause postpones everything that blames receivers for failures."""
+    return is_unsettled() or find_pause_start() is not None or find_outage() is not None

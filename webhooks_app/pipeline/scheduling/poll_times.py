@@ -65,6 +65,9 @@ def get_next_poll_time(endpoint: EndpointSnapshot, now: datetime) -> datetime | 
     if endpoint.suspended:
         # The result is None if the endpoint has no pending work.
         return earliest_work_at and now + SUSPENDED_POLL_INTERVAL
+    if endpoint.sending_paused_at is not None:
+        # Resuming marks the endpoint as due. These polls cover one that is created meanwhile, and a rollback.
+        return earliest_work_at and now + MAX_LIMIT_WAIT
     allowed_at = endpoint.get_next_allowed_time(now)
     if state.breaker != EndpointState.Breaker.CLOSED and endpoint.get_allowed_requests(now) != "all":
         return allowed_at  # If no delivery is due then, the endpoint is pinged.

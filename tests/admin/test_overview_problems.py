@@ -9,8 +9,8 @@ from django.urls import reverse
 from tests.support.actions.builders import make_endpoint
 from webhooks_app import on_event
 from webhooks_app.db.transactions import db_now
-from webhooks_app.models import Job, ListenerCall
-from webhooks_app.ops.problems import find_problems
+from webhooks_app.models import Job, ListenerCall, RefusedRecord, TopicSubscription
+from webhooks_app.ops.alerts.detection import detect_alerts
 from webhooks_app.pipeline.reporting.listeners import list_listener_names
 from webhooks_app.worker.sweep import run_sweep
 
@@ -41,12 +41,21 @@ def fail_broadcast_behind_other_jobs(configure):
     Job.objects.create(public_id="job_failed", kind=Job.Kind.BROADCAST, state=Job.State.FAILED, **times)
 
 
+def reject_record(configure):
+    configure(TOPIC_SOURCES=["redis"])
+    times = {"next_at": db_now() + timedelta(days=1), "created_at": db_now(), "updated_at": db_now()}
+    url = "redis://broker.customer.com/orders"
+    subscription = TopicSubscription.objects.create(public_id="sub_1", url=url, **times)
+    RefusedRecord.objects.create(subscription=subscription, size=0, refused_at=db_now())
+
+
 @pytest.mark.parametrize(
     ("cause_problem", "headline"),
     [
         (use_wrong_key, "Secrets cannot be decrypted"),
         (delay_listener, "Calls of listeners are delayed"),
         (fail_broadcast_behind_other_jobs, "Deliveries are delayed"),
+        (reject_record, "Some topic records were rejected"),
     ],
 )
 def test_problem_that_alerts_is_shown(boss, configure, cause_problem, headline):
@@ -57,7 +66,7 @@ def test_problem_that_alerts_is_shown(boss, configure, cause_problem, headline):
 
     cause_problem(configure)
 
-    assert find_problems(db_now())
+    assert detect_alerts(db_now(), db_now() - timedelta(hours=1), db_now())
     page = boss.get(url).text
     assert HEALTHY not in page
     assert headline in page

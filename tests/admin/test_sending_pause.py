@@ -15,6 +15,7 @@ pytestmark = pytest.mark.django_db
 
 PAUSE = "admin:webhooks_app_job_pause_sending"
 RESUME = "admin:webhooks_app_job_resume_sending"
+MANAGE = VIEW_PERMISSIONS | {"add_endpoint", "change_endpoint", "delete_endpoint"}
 
 
 def is_paused():
@@ -51,9 +52,9 @@ def test_pause_and_resume_from_two_tabs(boss):
     ("permissions", "hides_endpoints", "is_allowed"),
     [
         (VIEW_PERMISSIONS, False, False),
-        ({"view_endpoint", "change_endpoint"}, False, False),
-        (VIEW_PERMISSIONS | {"change_endpoint"}, True, False),
-        (VIEW_PERMISSIONS | {"change_endpoint"}, False, True),
+        (VIEW_PERMISSIONS | {"change_endpoint"}, False, False),
+        (MANAGE, True, False),
+        (MANAGE, False, True),
     ],
 )
 def test_permissions(staff, monkeypatch, permissions, hides_endpoints, is_allowed):

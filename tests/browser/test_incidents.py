@@ -54,3 +54,26 @@ def test_withdraw_and_recover_everyone(scene, inspector, operator):
     operator.reads("2 of 2 queued", "Endpoints enabled: 1")
     inspector.check("recover-all-result")
     assert Delivery.objects.filter(endpoint__tenant_id="books", state="delivered").count() == 2
+
+
+def test_pause_and_resume_all_sending(scene, inspector, operator):
+    scene.webhook("acme", "Order sync")
+    scene.orders("acme", 1)
+    scene.work()
+    operator.opens_the_overview()
+    operator.logs_in()
+    inspector.check("overview-sending")
+
+    operator.opens("Pause all sending")
+    operator.main.get_by_role("button", name="Pause").click()
+    scene.orders("acme", 2)
+    scene.work()
+    operator.reads("All sending is paused")
+    inspector.check("overview-paused")
+    assert Delivery.objects.filter(state="pending").count() == 1
+
+    operator.opens("Resume sending")
+    operator.main.get_by_role("button", name="Resume").click()
+    operator.reads("Sending has resumed")
+    scene.work()
+    assert not Delivery.objects.filter(state="pending").exists()

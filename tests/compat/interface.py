@@ -46,6 +46,7 @@ PUBLIC = {
     "webhooks_app.portal.urls": "app_name urlpatterns",
     "webhooks_app.portal_links": None,
     "webhooks_app.repairs": None,
+    "webhooks_app.sending": None,
     "webhooks_app.signals": None,
     "webhooks_app.erasure": None,
     "webhooks_app.tenants": None,

@@ -14,7 +14,7 @@ from tests.support.actions.builders import OPERATOR, make_endpoint, tenant, toge
 from tests.support.net.servers import reply
 from tests.support.pipeline.driving import tick
 from tests.support.pipeline.fixtures import Clock
-from webhooks_app import event_types
+from webhooks_app import event_types, pause_sending, resume_sending
 from webhooks_app.actions.endpoints import url_verification
 from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.actions.jobs import job
@@ -118,6 +118,15 @@ def test_url_verification_failure(consumer: Consumer, emit: Emit, response: byte
     emit({})
     assert len(consumer.requests) == 1
     assert not Endpoint.objects.filter(deleted_at=None).exists()
+
+
+def test_url_is_not_verified_while_sending_is_paused(consumer: Consumer):
+    consumer.answer(YES)
+    pause_sending()
+    assert "paused all sending" in subscribe(consumer)["message"]
+    assert consumer.requests == []
+    resume_sending()
+    assert subscribe(consumer)["resultType"] == "complete"
 
 
 def test_each_client_verifies_url_separately(consumer: Consumer):

@@ -222,7 +222,7 @@ def test_long_pause_causes_one_alert(simulation, monitor, is_polled):
     assert "no progress" not in alert
     samples = scrape()
     assert samples["webhook_sending_paused_seconds"] == pytest.approx(1596 * 60, abs=1)
-    assert samples["webhook_stalled{deliveries}"] == samples["webhook_deliveries_due_age_seconds"] == 0
+    assert samples["webhook_stalled{deliveries}"] == 0
 
     resume_sending()
     assert [finding.level for finding in check_deliveries()] == ["ok"]

@@ -81,14 +81,18 @@ def test_support_request_is_answered(endpoint, deliver, button):
     [
         ("Read", [], []),
         ("Support", ["job_recover_all"], ["read", "replay"]),
-        ("Operator", ["job_recover_all", "job_withdraw", "endpoint_add"], ["read", "replay", "manage"]),
+        (
+            "Operator",
+            ["job_recover_all", "job_withdraw", "job_pause_sending", "endpoint_add"],
+            ["read", "replay", "manage"],
+        ),
     ],
 )
 def test_role_allows_only_its_tasks(endpoint, role, pages, links):
     client = log_in(role)
     for model in ("endpoint", "event", "delivery", "attempt", "job", "auditentry"):
         assert client.get(list_url(model)).status_code == 200
-    for page in ("job_recover_all", "job_withdraw", "endpoint_add"):
+    for page in ("job_recover_all", "job_withdraw", "job_pause_sending", "endpoint_add"):
         assert client.get(reverse(f"admin:webhooks_app_{page}")).status_code == (
             200 if page in pages else 403
         )

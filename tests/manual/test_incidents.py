@@ -111,6 +111,24 @@ def list_failed_checks():
     return lines
 
 
+def test_pause_all_sending(customers):
+    lines = [line for row in read_examples("howto/incidents.md", "sh") for line in row.source.splitlines()]
+    pause, resume = (shlex.split(line)[2:] for line in lines if "webhooks_sending" in line)
+    add_endpoint("acme")
+
+    assert run(*pause).out.startswith("Sending has been paused since")
+    event_id = send("acme")
+    inline.run()
+    run_sweep("default")
+    assert customers.requests == []
+    assert "paused for all endpoints" in run_documented("webhooks_doctor").out
+    assert list_failed_checks() == []
+
+    assert run(*resume).out == "Sending is not paused.\n"
+    inline.run()
+    assert customers.read() == [("acme", event_id)]
+
+
 class Internet:
     """Three customers' servers and a resolver on loopback, which the real transport uses."""
 

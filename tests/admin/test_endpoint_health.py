@@ -105,7 +105,7 @@ def test_page_query_count(boss: Client, django_assert_max_num_queries: Any) -> N
     url = settings_url(failing_endpoint().pk)
     boss.get(url)
     # The session, user, endpoint, secrets, health data, statistics and database time.
-    with django_assert_max_num_queries(16):
+    with django_assert_max_num_queries(18):
         boss.get(url)
 
 

@@ -37,7 +37,7 @@ MODELS = [
 # time, statistics, failures, status counts, retention periods, stalls and stuck events. Tenants and partners
 # add the time and storage quotas.
 QUERIES = dict.fromkeys(MODELS, 4) | {
-    "endpoint": 16,
+    "endpoint": 18,
     "event": 5,
     "delivery": 9,
     "attempt": 5,

@@ -188,5 +188,5 @@ def test_query_count(
     django_assert_max_num_queries: Callable[..., object],
 ) -> None:
     state(failing, **values)
-    with django_assert_max_num_queries(20):  # This includes the session, the user and the waits.
+    with django_assert_max_num_queries(21):  # This includes the session, the user and the waits.
         boss.get(page_url("endpoint", failing.pk))

@@ -265,9 +265,10 @@ def test_interrupted_resumption_leaves_the_pause(simulation, monkeypatch):
     simulation.subscribe("standard")
     pause_sending()
     deliveries = simulation.emit()
-    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+    with monkeypatch.context() as patch:
         patch.setattr(sending_pause.audit, "record", lambda *args, **kwargs: 1 / 0)
-        resume_sending()
+        with pytest.raises(ZeroDivisionError):
+            resume_sending()
     simulation.wait(minutes=1)
     assert states(deliveries) == ["pending"]
     assert simulation.act(resume_sending)

@@ -117,7 +117,7 @@ def test_cause_uses_the_response_of_an_earlier_matching_failure(django_assert_nu
     attempt(row, **values, reply_headers=json.loads(encode(json.dumps(headers))))
     attempt(row, **values)
     attempt(row)
-    with django_assert_num_queries(1):
+    with django_assert_num_queries(2):
         cause = seen(row).cause
     assert cause is not None
     assert cause.message == "The receiver's firewall (Cloudflare) blocked the request with 403 Forbidden."
@@ -131,7 +131,7 @@ def test_cause_falls_back_to_the_last_error():
 
 def test_healthy_endpoint_has_no_cause(django_assert_num_queries):
     row = known(last_error="timeout", progress_at=timezone.now())
-    with django_assert_num_queries(0):
+    with django_assert_num_queries(1):  # Whether all sending is paused.
         assert seen(row).cause is None
 
 

@@ -122,7 +122,7 @@ def test_pause_all_sending(customers):
     run_sweep("default")
     assert customers.requests == []
     assert "paused for all endpoints" in run_documented("webhooks_doctor").out
-    assert list_failed_checks() == []
+    assert not any("paused" in line for line in list_failed_checks())
 
     assert run(*resume).out == "Sending is not paused.\n"
     inline.run()

@@ -44,7 +44,7 @@ FUNCTIONS = {
     MANAGE: """ack create create_endpoint create_pull delete dismiss_missed extend nack pause pin pull resume
         rotate_token update update_or_create pin_subscribers""",
     "events:erase": "erase_events",
-    OPERATOR: "recover_all withdraw_events remove_tenant",
+    OPERATOR: "recover_all withdraw_events remove_tenant pause_sending resume_sending",
 }
 
 

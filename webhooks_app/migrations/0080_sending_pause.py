@@ -14,7 +14,7 @@ def end_pause(apps, schema_editor):
 class Migration(migrations.Migration):
     atomic = False
 
-    dependencies = [("webhooks_app", "0076_isolated_handlers")]
+    dependencies = [("webhooks_app", "0079_widenings_and_removals")]
 
     operations = [
         AddField(model_name="endpointstate", name="sending_paused_at", field=models.DateTimeField(null=True)),

@@ -47,7 +47,7 @@ def run_part(name: str, worktree: Path, commit: str) -> bool:
     # A missing server or browser is a failure instead of a skip.
     environment = {**os.environ, "CI": "true"}
     environment.pop("PYTHONPATH", None)
-    command = [worktree / ".venv/bin/python", "-m", *COMMANDS[name]]
+    command = [str(worktree / ".venv/bin/python"), "-m", *COMMANDS[name]]
     has_passed = subprocess.run(command, cwd=worktree, env=environment, check=False).returncode == 0
     git("update-ref", *((f"{REFS}/{name}", commit) if has_passed else ("-d", f"{REFS}/{name}")))
     return has_passed

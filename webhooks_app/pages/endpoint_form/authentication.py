@@ -4,7 +4,7 @@ import re
 from base64 import b64encode
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 from django import forms
@@ -12,9 +12,11 @@ from django.http import QueryDict
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from ...actions.access.actor import may_read_query_strings
 from ...actions.endpoints.headers import redact_headers
 from ...actions.endpoints.references import is_reference
 from ...conf import InvalidSetting
+from ...core.http.queries import mask_query
 from ...core.secrets.encryption import EncryptionError
 from ...core.secrets.references import MARKER
 from ...core.text.trimming import trim
@@ -33,6 +35,9 @@ from .fields import (
     get_reference_help,
 )
 from .secrets import EMPTY_PASSWORD, URL_CREDENTIALS
+
+if TYPE_CHECKING:
+    from .form import EndpointForm
 
 METHODS: Final = {
     "basic": gettext_lazy("Basic (username and password)"),
@@ -99,6 +104,7 @@ class AuthenticationSection(CredentialsSection):
     appends.
     """
 
+    form: EndpointForm
     title = gettext_lazy("Authentication")
     template_name = "webhooks_app/forms/authentication.html"
     part = "oauth"
@@ -165,8 +171,11 @@ class AuthenticationSection(CredentialsSection):
         return bool(self.stored) or (has_header and "headers" not in self.form.options)
 
     def get_initial(self) -> Values:
-        """Return the saved method and the public OAuth settings."""
-        return {**super().get_initial(), "auth_method": self._stored_method}
+        """Return the saved method and the public OAuth settings. A user who may only view gets no query."""
+        initial = {**super().get_initial(), "auth_method": self._stored_method}
+        if initial.get("oauth_token_url") and not may_read_query_strings(self.form.actor):
+            initial["oauth_token_url"] = mask_query(initial["oauth_token_url"])
+        return initial
 
     def get_stored_secrets(self) -> object:
         """Return the stored Authorization header or the encrypted client secret."""

@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ... import conf
-from ...actions.endpoints.authentication import redact_authentication, show_authentication
+from ...actions.endpoints.authentication import redact_authentication
 from ...actions.endpoints.trust_policy import get_trust_policy
 from ...destinations.broker import Broker
 from ...models import Endpoint, TopicSubscription
@@ -46,10 +46,8 @@ class CredentialsSection(Section[Any]):
         return get_public_credentials(self.instance).get(self.part, {})
 
     def get_initial(self) -> Values:
-        """Return the saved values that the user may see."""
-        stored = self.instance and self.instance.authentication
-        shown = (show_authentication(self.form.actor, stored) or {}).get(self.part) or {}
-        return {name: shown.get(key) for name, key in self.keys_by_field.items() if name in self.fields}
+        """Return the saved values."""
+        return {name: self.stored.get(key) for name, key in self.keys_by_field.items() if name in self.fields}
 
     def list_settings(self) -> list[Setting]:
         """Return one setting, because a secret belongs to the values beside it."""

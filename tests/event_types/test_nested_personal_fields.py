@@ -2,7 +2,7 @@
 
 import json
 from dataclasses import dataclass, field
-from typing import TypedDict
+from typing import TYPE_CHECKING, TypedDict
 
 import pydantic
 import pytest
@@ -16,6 +16,9 @@ from tests.support.pipeline.receiver import Receiver
 from webhooks_app import emit, endpoints, event_type
 from webhooks_app.destinations import https
 from webhooks_app.worker import inline
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 pytestmark = pytest.mark.django_db
 
@@ -97,6 +100,56 @@ class Wrapper:
     order: OrderModel
 
 
+type Money = Decimal | int
+
+
+@dataclass
+class Payment:
+    total: Money
+    buyer: Person
+
+
+@dataclass
+class Refund:
+    total: "the amount in cents"  # noqa: F722
+    buyer: Person
+
+
+class LineModel(pydantic.BaseModel):
+    buyer: PersonModel
+    hidden_parent: LineModel | None = pydantic.Field(default=None, exclude=True)
+    parent: LineModel | None = None
+
+    @pydantic.field_serializer("parent")
+    def get_parent_id(self, parent):
+        return 7
+
+
+def build_cycle(name):
+    line = LineModel(buyer=ANN)
+    setattr(line, name, line)
+    return line
+
+
+class ComputingModel(pydantic.BaseModel):
+    @pydantic.computed_field
+    @property
+    def buyer(self) -> PersonModel:
+        return PersonModel(**ANN)
+
+
+class OpenModel(pydantic.BaseModel, extra="allow"):
+    pass
+
+
+class FieldlessSerializer(serializers.ModelSerializer):
+    class Meta:
+        model = Group
+
+    def to_representation(self, group):
+        return {"buyer": PersonSerializer(ANN).data}
+
+
 CASES = {
     "serializer": (OrderSerializer, {"buyer": ANN}),
     "subclass in a list": (OrderSerializer, {"guests": [ANN, ANN]}),
@@ -116,6 +169,13 @@ CASES = {
     "root model": (OrderModel, {"others": [ANN]}),
     "root model instance": (None, OrderModel(others=[ANN])),
     "mixed": (Wrapper, {"order": {"guest": ANN}}),
+    "alias of an unimported name": (None, Payment(1, Person(**ANN))),
+    "annotation that is no type": (None, Refund(1, Person(**ANN))),
+    "excluded cycle": (None, build_cycle("hidden_parent")),
+    "cycle that is serialized as an ID": (None, build_cycle("parent")),
+    "computed field": (None, ComputingModel()),
+    "extra field": (None, OpenModel(buyer=PersonModel(**ANN))),
+    "serializer without fields": (None, FieldlessSerializer(Group()).data),
 }
 
 

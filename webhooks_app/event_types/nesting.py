@@ -51,13 +51,14 @@ def list_data_classes(data: object, schema_classes: Iterable[Any]) -> set[Nested
     """Return the classes of the objects in an event's data, which is described by any of `schema_classes`.
 
     This also finds what no declaration locates: the result of a serializer's method, the values of a
-    dictionary, and each level of a tree. The data must have been serialized, which rules out cycles.
+    dictionary, and each level of a tree. A pydantic model can contain itself, if it does not dump that value.
     """
     found: set[NestedClass] = set()
 
-    def visit(value: Any, prefix: str, nodes: list[Any]) -> None:
-        if type(value) in _SCALARS:
+    def visit(value: Any, prefix: str, nodes: list[Any], parent_ids: tuple[int, ...]) -> None:
+        if type(value) in _SCALARS or id(value) in parent_ids:
             return
+        parent_ids = (*parent_ids, id(value))
         if serializer := get_serializer(value):
             nodes = [*nodes, unwrap_list(serializer)]
         elif is_dataclass(type(value)) or is_pydantic(value):
@@ -66,16 +67,16 @@ def list_data_classes(data: object, schema_classes: Iterable[Any]) -> set[Nested
             value = [value.root]
         if isinstance(value, list | tuple):
             for item in value:
-                visit(item, prefix, nodes)
+                visit(item, prefix, nodes, parent_ids)
             return
         nodes = list(dict.fromkeys(nodes))
         found.update((prefix, _get_class(node)) for node in nodes)
         for key, item in _iter_items(value):
             if type(item) not in _SCALARS:
                 below = [child for node in nodes for child in _list_nodes_below(node, key)]
-                visit(item, f"{prefix}{key}.", below)
+                visit(item, f"{prefix}{key}.", below, parent_ids)
 
-    visit(data, "", [root for cls in schema_classes for root in _list_roots(cls)])
+    visit(data, "", [root for cls in schema_classes for root in _list_roots(cls)], ())
     return found
 
 
@@ -92,13 +93,24 @@ def _iter_items(value: Any) -> Iterable[tuple[str, object]]:
     if is_dataclass(type(value)):
         return ((field.name, getattr(value, field.name, None)) for field in fields(value))
     if is_pydantic(value):
-        return ((key, vars(value).get(name)) for name, key, _ in _iter_pydantic_fields(type(value)))
+        return _iter_pydantic_items(value)
     return ()
+
+
+def _iter_pydantic_items(model: Any) -> Iterator[tuple[str, object]]:
+    """A computed field is evaluated again only if it declares a nested class."""
+    cls = type(model)
+    for name, key, _ in _iter_pydantic_fields(cls):
+        if name in cls.model_computed_fields and _list_class_children(cls)[key]:
+            yield key, getattr(model, name)
+        elif name not in cls.model_fields or not cls.model_fields[name].exclude:
+            yield key, vars(model).get(name)
+    yield from (model.model_extra or {}).items()
 
 
 def _list_nodes_below(node: Any, key: str) -> list[Any]:
     if _is_serializer_instance(node):  # Its fields can depend on its arguments and its context.
-        field = node.fields.get(key)
+        field = get_serializer_fields(node).get(key)
         child = unwrap_list(field)
         return (
             [_Map(child) if isinstance(field, DictField) else child] if _is_serializer_instance(child) else []
@@ -154,7 +166,10 @@ def _iter_pydantic_fields(cls: Any) -> Iterator[tuple[str, str, Any]]:
 
 
 def _get_hints(cls: type) -> dict[str, Any]:
-    return get_type_hints(cls, localns={cls.__name__: cls}, format=Format.FORWARDREF)
+    try:
+        return get_type_hints(cls, localns={cls.__name__: cls}, format=Format.FORWARDREF)
+    except Exception:  # Such a class cannot be a schema, and the objects in its instances are still found.
+        return {}
 
 
 def _iter_nodes(
@@ -175,7 +190,8 @@ def _iter_nodes(
     elif isinstance(origin, type) and issubclass(origin, Mapping) and inner:
         yield from map(_Map, _iter_nodes(inner[-1], arguments, parents))
     else:
-        if hasattr(origin, "__value__"):  # A type alias.
-            yield from _iter_nodes(origin.__value__, arguments, (*parents, origin))
+        with suppress(Exception):  # A type alias can use names that only a type checker imports.
+            if hasattr(origin, "__value__"):
+                yield from _iter_nodes(origin.__value__, arguments, (*parents, origin))
         for argument in inner:
             yield from _iter_nodes(argument, arguments, parents)

@@ -23,6 +23,34 @@ def contains_path(root: Schema, path: str, *, start: Any = None) -> bool:
     return any(_iter_declarations(root, path, root if start is None else start))
 
 
+def is_in_open_object(root: Schema, path: str) -> bool:
+    """Return whether `path` leads into a value whose keys the schema leaves open, such as a JSON field."""
+    names = path.split(".")
+    parents = (".".join(names[:length]) for length in range(1, len(names)))
+    declarations = (found for parent in parents for found in _iter_declarations(root, parent, root))
+    return _is_open(root, root) or any(
+        _is_open(root, node["properties"][name]) for node, name in declarations
+    )
+
+
+def _is_open(root: Schema, node: Any, references: tuple[str, ...] = ()) -> bool:
+    if not isinstance(node, Mapping):
+        return node is True
+    if node.get("additionalProperties", False) is not False or "patternProperties" in node:
+        return True
+    if "properties" in node:
+        return False
+    if reference := node.get("$ref"):
+        is_new = reference not in references
+        return is_new and _is_open(root, resolve(reference, root), (*references, reference))
+    children = [node[keyword] for keyword in _SAME_PATH if keyword in node]
+    children += [child for keyword in _SAME_PATH_LISTS for child in node.get(keyword, ())]
+    if children:
+        return any(_is_open(root, child, references) for child in children)
+    types = node.get("type", "object")
+    return "object" in types or "array" in types
+
+
 def remove_properties(root: Schema, paths: Collection[str]) -> dict[str, Any]:
     """Return a schema that does not declare the properties at `paths`.
 

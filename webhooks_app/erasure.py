@@ -6,6 +6,7 @@ from types import EllipsisType
 from typing import Any, Final
 from uuid import UUID
 
+from django.apps import apps
 from django.db import connections, router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.manager import BaseManager
@@ -24,6 +25,7 @@ from .pipeline import publisher
 from .pipeline.emitting.broadcasts import BROADCAST_TYPE
 from .pipeline.emitting.emit import Draft, append_to_outbox
 from .pipeline.emitting.erasures import ERASURE_KEY, store_erasure
+from .pipeline.emitting.sequences import list_equivalent_models
 
 __all__ = ["erase_events"]
 
@@ -78,7 +80,7 @@ def erase_events(
     names_rows = any(_is_unique_row(value) for value in references.values())
     if owner is not ...:
         owners = [owner] if _is_pair(owner) else _to_list("owner", owner)
-        arguments["owners"] = sorted(set(map(_resolve_owner, owners)))
+        arguments["owners"] = sorted({pair for item in owners for pair in _resolve_owner(item)})
         names_rows |= all(map(_is_unique_row, owners))
     if event_id is not ...:
         arguments["event_ids"] = [_resolve_event_id(item) for item in _to_list("event_id", event_id)]
@@ -116,13 +118,17 @@ def _is_unique_row(value: object) -> bool:
     return sum(router.allow_migrate_model(alias, value._meta.model) for alias in aliases) < 2
 
 
-def _resolve_owner(value: Any) -> tuple[str, str]:
-    """Return the kind and the ID. The kind of an instance is its model's label."""
+def _resolve_owner(value: Any) -> list[tuple[str, str]]:
+    """Return the owner's kinds, with its ID. The kind of an instance is its model's label."""
     if _is_pair(value):
-        return _resolve_id("owner", value[0]), _resolve_id("owner", value[1])
+        return [(_resolve_id("owner", value[0]), _resolve_id("owner", value[1]))]
     if not isinstance(value, Model):
         raise InvalidRequest([("owner", "must be a model instance, a pair (kind, id) or a list of those")])
-    return value._meta.label_lower, _resolve_id("owner", value)
+    try:
+        kinds = {apps.get_model(value._meta.label)._meta.label_lower}
+    except LookupError:  # A migration can use a model that the project has since removed.
+        kinds = {str(model._meta.model_name) for model in list_equivalent_models(value._meta.model)}
+    return [(kind, _resolve_id("owner", value)) for kind in kinds]
 
 
 def _resolve_event_id(value: object) -> str:

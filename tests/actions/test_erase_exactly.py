@@ -2,6 +2,7 @@
 
 import pytest
 from django.apps import apps
+from django.apps.registry import Apps
 from django.contrib.auth.models import Group
 from django.db import models, transaction
 from django.urls import reverse
@@ -98,6 +99,28 @@ def test_event_without_a_known_app_is_never_missed(groups, stored_app):
     job = erase(owner=groups[0])
     assert (job.done, OutboxEntry.objects.count()) == (2, 0)
     assert "Ambiguous payloads: 2." in describe_job(job).selection
+
+
+def test_model_that_only_a_migration_knows_is_erased():
+    meta = type("Meta", (), {"app_label": "testapp", "apps": Apps()})
+    removed = type("Removed", (models.Model,), {"__module__": __name__, "Meta": meta})
+    row = removed.from_db("default", ["id"], [7])
+    emit_marked("any", owner=row)
+    assert erase(owner=row).done == 1
+
+
+def test_name_that_a_proxy_shares_with_another_model_is_ambiguous():
+    meta = type("Meta", (), {"app_label": "auth", "proxy": True})
+    type("Customer", (Group,), {"__module__": __name__, "Meta": meta})
+    try:
+        emit_marked("of either model", owner=("customer", 7))
+        emit_marked("namesake", owner=apps.get_model("testapp.Customer").from_db("default", ["id"], [7]))
+        job = erase(owner=Group.objects.create(pk=7))
+    finally:
+        del apps.all_models["auth"]["customer"]
+        apps.clear_cache()
+    assert job.done == 1
+    assert "Ambiguous payloads: 1." in describe_job(job).selection
 
 
 @pytest.mark.parametrize(

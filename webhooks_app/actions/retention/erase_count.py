@@ -28,7 +28,7 @@ from .erase_criteria import (
 )
 from .erase_inbound import filter_inbound_events
 from .erase_outbox import OutboxUnreachable, run_on_outbox
-from .erase_owners import list_apps_with_model, resolve_owners
+from .erase_owners import is_shared_name, list_apps_with_model, resolve_owners
 
 COUNT_TIMEOUT_SECONDS = 10.0
 _KEYS_PER_COUNT = 1_000
@@ -139,13 +139,14 @@ def _summarize(criteria: Criteria, groups: Sequence[_Group]) -> ErasureCount:
         if found_ids.isdisjoint(list_public_ids({**criteria, "event_ids": [event_id]}))
     ]
     list_apps = cache(list_apps_with_model)
+    is_shared = cache(is_shared_name)
 
     def is_ambiguous(group: _Group) -> bool:
         """Either the event or the caller has left the app open."""
         owner = (group.owner_kind, group.owner_id)
         apps = list_apps(group.owner_kind)
         is_open = group.owner_app not in apps or (owner in named_owners and len(apps_by_owner[owner]) > 1)
-        return len(apps) > 1 and is_open
+        return is_shared(group.owner_kind) and is_open
 
     selection = Selection(
         criteria=list_selectors(criteria),

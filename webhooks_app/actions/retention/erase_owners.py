@@ -12,7 +12,7 @@ from typing import NamedTuple
 from django.apps import apps
 from django.db.models import Model
 
-from ...pipeline.emitting.sequences import list_equivalent_models
+from ...pipeline.emitting.sequences import base_model, list_equivalent_models
 
 # A kind and an ID, as a caller names them. The kind can also be a model's label, such as `shop.order`.
 type NamedOwner = Sequence[str]
@@ -51,6 +51,12 @@ def list_apps_with_model(name: str) -> set[str]:
     """Return the labels of the project's apps that have a concrete model with this lowercase name."""
     options = [model._meta for model in apps.get_models() if model._meta.model_name == name]
     return {option.app_label for option in options if not option.proxy} - {"webhooks_app"}
+
+
+def is_shared_name(name: str) -> bool:
+    """Return whether the project's models with this lowercase name, including proxies, have separate rows."""
+    models = [model for model in apps.get_models() if model._meta.model_name == name]
+    return len({base_model(model) for model in models if model._meta.app_label != "webhooks_app"}) > 1
 
 
 def _list_stored_kinds(named_kind: str) -> list[tuple[str, tuple[str, ...]]]:

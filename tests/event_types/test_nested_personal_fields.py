@@ -234,6 +234,16 @@ def test_model_event_withholds_current_and_previous_values(receiver):
     assert [("Ann" in body, ADDRESS in body) for body in bodies] == [(True, False)] * 2
 
 
+@pytest.mark.parametrize("convert", [iter, lambda people: dict(enumerate(people)).values()])
+def test_model_event_withholds_the_fields_of_an_iterable(receiver, convert):
+    mark_addresses()
+    make_endpoint(tenant_id=None, events=["*"])
+    connect(lambda group: {"teams": [{"people": convert([PersonSerializer(ANN).data])}]}, Group)
+    Group.objects.create(name="any")
+    inline.run()
+    assert json.loads(receiver.requests[0].body)["data"] == {"teams": [{"people": [{"name": "Ann"}]}]}
+
+
 def test_endpoint_opts_in_to_the_whole_path(send):
     event_type("outer.sent", schema=OrderSerializer)
     mark_addresses()

@@ -19,7 +19,7 @@ from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.actions.retention import prune_payloads
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.destinations import https
-from webhooks_app.models import Attempt, Delivery, Event
+from webhooks_app.models import Attempt, Delivery, Event, ListenerCall
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db(databases=["default", "second"])
@@ -106,6 +106,19 @@ def test_payload_stays_until_it_has_been_sent(receiver, endpoint):
     assert (list_stored(*markers), Event.objects.filter(is_payload_overdue=True).count()) == ([], 0)
 
 
+def test_payload_stays_until_its_listeners_have_been_called(endpoint):
+    event_id = emit_marked("old")
+    inline.run()
+    ListenerCall.objects.create(
+        listener="shop.notify", event_id=event_id, endpoint_count=1, created_at=timezone.now()
+    )
+    prune()
+    assert (list_stored("old"), ListenerCall.objects.count()) == (["old"], 1)
+    ListenerCall.objects.all().delete()
+    prune()
+    assert not list_stored("old")
+
+
 def test_interrupted_run_is_completed(monkeypatch, endpoint):
     emit_marked("old")
     inline.run()
@@ -146,6 +159,9 @@ def test_only_what_remains_is_offered(receiver, endpoint, admin_client):
     ):
         assert "data is no longer stored" in page
         assert "The event has expired or is no longer stored." in page
+    assert customer.get("/portal/deliveries/").text.count('type="checkbox" name="id"') == 1
+    event_page = admin_client.get(reverse("admin:webhooks_app_event_change", args=[old.event_id]))
+    assert "The body is no longer stored." in event_page.text
     report = admin_client.get(reverse("admin:webhooks_app_endpoint_change", args=[endpoint.pk]))
     assert report.text.count('value="send_once"') == 1
     replayed = replay(OPERATOR, endpoint, event_ids=[old_id])

@@ -20,8 +20,7 @@ from ...db.pruning_state import (
     save_checkpoint,
 )
 from ...db.transactions import Tx, run_transaction
-from ...models import Delivery, Event
-from ...pipeline.reporting.listeners import discard_calls
+from ...models import Delivery, Event, ListenerCall
 from .erase_events import erase_attempt_data, erase_bodies
 from .prune_rows import Batches, OldEvent, PruneRun, delete_outbox_entries
 
@@ -90,9 +89,9 @@ def _build_needed_filter(run: PruneRun) -> Q:
     has_active_delivery = Exists(active.filter(event_id=OuterRef("pk")))
     has_active_copy = Exists(Event.objects.filter(has_active_delivery, replay_of=OuterRef("pk")))
     is_delayed = Q(deliver_at__gt=run.now, cancelled_at=None)
-    return Q(has_active_delivery) | Q(has_active_copy) | is_delayed
+    has_call = Exists(ListenerCall.objects.filter(event_id=OuterRef("public_id")))
+    return Q(has_active_delivery) | Q(has_active_copy) | is_delayed | Q(has_call)
 
 
 def _remove_bodies(events: list[OldEvent], tx: Tx) -> int:
-    discard_calls([event.public_id for event in events])
     return erase_bodies(tx, [event.pk for event in events])

@@ -8,7 +8,7 @@ from django.utils import timezone
 from tests.support.actions.builders import OPERATOR
 from webhooks_app import cancel_event, emit, endpoints
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.models import EndpointState, OutboxEntry
+from webhooks_app.models import EndpointState, Event, OutboxEntry
 from webhooks_app.worker import inline
 
 LARGE = {"data.total": {"$gte": 100}}
@@ -61,6 +61,8 @@ def build_every_reason(url="https://hooks.customer.com/in"):
     cases["payload_removed"] = (publish(1002, identity="ann"), 1002, "Hook filter")
     erase(OPERATOR, tenant_id="acme", identity_id="ann")
     inline.run_jobs()
+    # An erasure also clears the subject, which an event whose payload was pruned still has.
+    Event.objects.filter(public_id=cases["payload_removed"][0]).update(subject="order 1002")
 
     delayed = record(1003, deliver_at=timezone.now() + timedelta(hours=1))
     with transaction.atomic():

@@ -169,3 +169,14 @@ def test_only_what_remains_is_offered(receiver, endpoint, admin_client):
     assert count_retryable(OPERATOR) == 1
     job = gone_on(recover(OPERATOR, endpoint, since=timezone.now() - 10 * DAY))
     assert (job.total, job.done) == (1, 1)
+
+
+def test_missed_events_without_payloads_are_not_denied(receiver, endpoint):
+    receiver.always(endpoint, lambda request: reply(400))
+    endpoints.update(endpoint, policy_overrides={"waits": []})
+    emit_marked("old")
+    inline.run()
+    prune()
+    customer, _ = enter(create_portal_link("acme").url)
+    page = customer.get(f"/portal/{endpoint.public_id}/missed/").text
+    assert ("No missed events" in page, "therefore not recoverable: 1." in page) == (False, True)

@@ -129,6 +129,15 @@ def test_url_is_not_verified_while_sending_is_paused(consumer: Consumer):
     assert subscribe(consumer)["resultType"] == "complete"
 
 
+def test_termination_is_not_announced_while_sending_is_paused(consumer: Consumer):
+    consumer.answer(YES)
+    subscribe(consumer)
+    pause_sending()
+    assert mcp.terminate(CLIENT, "Access revoked") == 1
+    assert len(consumer.requests) == 1
+    assert not Endpoint.objects.filter(deleted_at=None).exists()
+
+
 def test_each_client_verifies_url_separately(consumer: Consumer):
     consumer.answer(YES, YES)
     one, two = subscribe(consumer), subscribe(consumer, tenant("other"))

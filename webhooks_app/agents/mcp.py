@@ -39,7 +39,7 @@ from ..core.matching.subscriptions import ATTEMPT_EXHAUSTED, NONE
 from ..core.secrets.references import contains_reference
 from ..core.states import UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
-from ..db.sending_pause import check_sending_not_paused
+from ..db.sending_pause import check_sending_not_paused, find_pause_start
 from ..destinations import https
 from ..destinations.base import Message
 from ..destinations.config import EndpointConfig, load_configs
@@ -254,8 +254,8 @@ def unsubscribe(actor: Actor, params: Json) -> dict[str, Any]:
 def terminate(actor: Actor, reason: str) -> int:
     """Delete all subscriptions of a client that has lost access, and return their number.
 
-    Each active subscription is notified once, which can take several seconds. Call this outside of
-    transactions.
+    Unless all sending is paused, each active subscription is notified once, which can take several seconds.
+    Call this outside of transactions.
     """
     protect_error_reports()
     endpoints = list(filter_by_description(actor, _get_client_prefix(actor)))
@@ -265,6 +265,8 @@ def terminate(actor: Actor, reason: str) -> int:
     delete_endpoints(actor, endpoints)
     error = {"code": FORBIDDEN, "message": "Forbidden", "data": {"reason": reason}}
     for config in configs:
+        if find_pause_start():
+            break
         _send_control_message(config, {"type": "terminated", "error": error})
     return len(endpoints)
 

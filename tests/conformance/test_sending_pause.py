@@ -198,6 +198,24 @@ def test_customers_see_a_delay_on_our_side(simulation, monitor, admin_client, ev
     assert "uspended" not in page
 
 
+@pytest.mark.parametrize("has_pending", [False, True])
+def test_failing_receiver_is_not_called_correct(simulation, monitor, has_pending):
+    endpoint = simulation.subscribe("exponential", ONE_HOUR_WINDOW)
+    simulation.consumer.always = SERVER_ERROR
+    (delivery,) = simulation.emit()
+    if not has_pending:
+        simulation.run_schedule(delivery)
+    pause_sending()
+
+    customer = Client(headers={host.TENANT_HEADER: "acme"})
+    page = customer.get(reverse("webhooks_portal:webhook", args=[endpoint.public_id])).text
+    assert PAUSED_MESSAGE in page
+    assert "No change to the receiver is required" not in page
+    undelivered = monitor.health(endpoint)["undelivered"]
+    expected = ("stalled", "sender") if has_pending else ("failing", "receiver")
+    assert (undelivered["reason"], undelivered["fixed_by"]) == expected
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_polled", [True, False])
 def test_long_pause_causes_one_alert(simulation, monitor, is_polled):

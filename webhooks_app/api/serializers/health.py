@@ -145,7 +145,7 @@ class Undelivered(serializers.Serializer):
         source="stall.since",
         allow_null=True,
         help_text="Since when a problem on the sender's side has kept due deliveries from being sent. Null "
-        "unless that has lasted for 15 minutes.",
+        "unless that has lasted for 15 minutes, or all sending is paused.",
     )
     reason = serializers.ChoiceField(
         choices=[reason.value for reason in Reason],

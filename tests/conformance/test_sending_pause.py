@@ -1,5 +1,6 @@
 """A pause of all sending holds every request, and costs no endpoint anything but time."""
 
+import time
 from datetime import timedelta
 
 import pytest
@@ -21,6 +22,7 @@ from webhooks_app.models import Attempt, AuditEntry, Delivery, OutboxEntry, Pipe
 from webhooks_app.notifications.incidents import send_owner_emails
 from webhooks_app.ops.doctor.deliveries import check_deliveries
 from webhooks_app.ops.heartbeat import find_outages
+from webhooks_app.worker import inline
 from webhooks_app.worker.sweep import run_sweep
 
 ONE_HOUR_WINDOW = {"waits": [600] * 5, "jitter": 0.0, "window": 3600}
@@ -214,6 +216,27 @@ def test_failing_receiver_is_not_called_correct(simulation, monitor, has_pending
     undelivered = monitor.health(endpoint)["undelivered"]
     expected = ("stalled", "sender") if has_pending else ("failing", "receiver")
     assert (undelivered["reason"], undelivered["fixed_by"]) == expected
+
+
+def test_inline_queue_stops_within_a_lease(simulation, monkeypatch):
+    """It sends the requests of a lease one after another."""
+    for _ in range(6):
+        simulation.subscribe("standard")
+    real_monotonic = time.monotonic
+    real_post = inline.post
+
+    def post_slowly(request):
+        pause_sending()
+        return real_post(request)
+
+    monkeypatch.setattr(inline, "post", post_slowly)
+    monkeypatch.setattr(time, "monotonic", lambda: real_monotonic() + 2 * simulation.requests)
+    simulation.emit()
+    assert 1 <= simulation.requests <= 3  # They start after 0, 2 and 4 seconds.
+
+    monkeypatch.setattr(inline, "post", real_post)
+    simulation.act(resume_sending)
+    assert list(Delivery.objects.values_list("state", "attempts")) == [("delivered", 1)] * 6
 
 
 @pytest.mark.slow

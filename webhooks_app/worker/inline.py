@@ -1,10 +1,12 @@
 """Run the delivery pipeline in the calling thread, for development, tests and small scripts."""
 
 import threading
+import time
 from collections.abc import Collection
 
 from ..conf import current, require_valid
 from ..db.outbox import skip_if_unavailable
+from ..db.sending_pause import find_pause_start
 from ..db.tenancy import has_tenancy_backend
 from ..db.transactions import db_now
 from ..destinations.base import run_steps
@@ -24,6 +26,8 @@ from ..scrubbing import protect_error_reports
 from . import jobs
 
 REQUEST_SLOTS = 1_000
+# A lease's requests are sent one after another. After this time, each checks for a pause of all sending.
+PAUSE_CHECK_SECONDS = 3.0
 
 
 class InlineQueue:
@@ -100,7 +104,11 @@ def deliver(endpoint_ids: Collection[int] | None = None) -> int:
 def _send(lease: Lease, configs: ConfigCache) -> int:
     alias = current().DATABASE
     in_flight = prepare_sending(alias, lease, configs)
-    for steps in in_flight.iter_send_steps(lambda: False):
+
+    def is_paused() -> bool:
+        return time.monotonic() - in_flight.sent_at > PAUSE_CHECK_SECONDS and find_pause_start() is not None
+
+    for steps in in_flight.iter_send_steps(is_paused):
         run_steps(steps, post)
     return len(in_flight.record(alias).attempts)
 

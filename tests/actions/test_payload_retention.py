@@ -14,6 +14,7 @@ from tests.support.actions.erasing import find_markers, gone_on
 from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app import create_portal_link, emit, endpoints
 from webhooks_app.actions.deliveries.replay import replay
+from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.actions.jobs.bulk_retry import count_retryable
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.actions.retention import prune_payloads
@@ -171,9 +172,8 @@ def test_only_what_remains_is_offered(receiver, endpoint, admin_client):
     assert (job.total, job.done) == (1, 1)
 
 
-def test_missed_events_without_payloads_are_not_denied(receiver, endpoint):
-    receiver.always(endpoint, lambda request: reply(400))
-    endpoints.update(endpoint, policy_overrides={"waits": []})
+def test_missed_events_without_payloads_are_not_denied(endpoint):
+    disable(OPERATOR, endpoint)
     emit_marked("old")
     inline.run()
     prune()

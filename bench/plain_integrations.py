@@ -34,6 +34,11 @@ class _Count(QueueView):
         return Response({"total": count_rows(order_id)})
 
 
+class _CountMessages(QueueView):
+    def get(self, request: Request) -> Response:
+        return Response({"total": self.get_messages(request).count()})
+
+
 class _Save(QueueView):
     def post(self, request: Request) -> Response:
         self.get_messages(request)
@@ -50,6 +55,7 @@ class _Samples(QueueView):
 
 urlpatterns = [
     path("count/<int:order_id>", _Count.as_view()),
+    path("messages/count", _CountMessages.as_view()),
     path("save", _Save.as_view()),
     path("samples", _Samples.as_view()),
 ]

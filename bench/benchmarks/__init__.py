@@ -77,6 +77,7 @@ ROWS = {
     "model_backfill": Row("model_backfill", "backfills", in_quick=False),
     "emit_context": Row("emitting", "context_overhead", in_quick=False),
     "integrations": Row("integrations", "compare_with_views", in_quick=False),
+    "operations": Row("operations", "compare_operations", in_quick=False),
     "model_locks": Row("model_locks", "large_commit", in_quick=False),
     "model_import": Row("model_writes", "import_rows", in_quick=False),
     "startup": Row("startup", "web_process_overhead", in_quick=False),

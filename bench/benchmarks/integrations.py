@@ -35,13 +35,17 @@ def compare_with_views(run: Run) -> Iterator[Result]:
     """Alternate between the app and plain code, for a tenant with few and with many rows and events."""
     for size, count in (("small", 10), ("large", run.size(20_000, 100))):
         with run.stage() as stage, configure():
-            for name, (call, plain_call) in _prepare_calls(count, stage.receiver.endpoint("fast")).items():
-                rounds = [(_time(call), _time(plain_call)) for _ in range(run.size(50, 3))]
-                app_ms, plain_ms = map(median, zip(*rounds, strict=True))
-                figures = {"app_ms": app_ms, "plain_ms": plain_ms, "ratio": app_ms / plain_ms}
-                metrics = {key: round(value, 1) for key, value in figures.items()}
-                yield Result(f"integrations_{name}_{size}", metrics, (at_most("ratio", 2),))
+            for name, calls in _prepare_calls(count, stage.receiver.endpoint("fast")).items():
+                yield compare(f"integrations_{name}_{size}", *calls, round_count=run.size(50, 3))
             del registry[Item]
+
+
+def compare(name: str, call: Call, plain_call: Call, *, round_count: int) -> Result:
+    """Alternate between two calls, and compare their median times."""
+    rounds = [(_time(call), _time(plain_call)) for _ in range(round_count)]
+    app_ms, plain_ms = map(median, zip(*rounds, strict=True))
+    figures = {"app_ms": app_ms, "plain_ms": plain_ms, "ratio": app_ms / plain_ms}
+    return Result(name, {key: round(value, 1) for key, value in figures.items()}, (at_most("ratio", 2),))
 
 
 def _prepare_calls(count: int, url: str) -> dict[str, tuple[Call, Call]]:
@@ -67,8 +71,8 @@ def _prepare_calls(count: int, url: str) -> dict[str, tuple[Call, Call]]:
         cursor.execute("ANALYZE")
 
     api = Client(headers={"authorization": f"Bearer {key}", "host": "localhost"})
-    portal = _log_in(User.objects.create_user(CUSTOMER))
-    admin = _log_in(User.objects.create_superuser("staff"))
+    portal = log_in(User.objects.create_user(CUSTOMER))
+    admin = log_in(User.objects.create_superuser("staff"))
     post = partial(api.post, content_type="application/json")
     count_view = partial(api.get, f"/plain/count/{order.pk}")
     body = {"url": url, "events": ["item.created"], "external_id": "crm"}
@@ -111,7 +115,8 @@ def _prepare_calls(count: int, url: str) -> dict[str, tuple[Call, Call]]:
     }
 
 
-def _log_in(user: User) -> Client:
+def log_in(user: User) -> Client:
+    """Return a client with the user's session."""
     client = Client(headers={"host": "localhost"})
     client.force_login(user)
     return client

@@ -8,8 +8,8 @@ from typing import Any
 from ..runtime.cache import ExpiringCache
 from .connections import Connection, connections, find_connections
 from .definition import EventType
-from .nesting import NestedClass, list_data_classes, list_declared_classes
 from .sources import is_same_or_subclass
+lazy from .nesting import NestedClass, list_data_classes, list_declared_classes
 
 # The registered types by name.
 type Types = Mapping[str, EventType]

@@ -99,7 +99,7 @@ def _iter_items(value: Any) -> Iterable[tuple[str, object]]:
 
 def _iter_pydantic_items(model: Any) -> Iterator[tuple[str, object]]:
     """A computed field is evaluated again only if it declares a nested class."""
-    cls = type(model)
+    cls: Any = type(model)
     for name, key, _ in _iter_pydantic_fields(cls):
         if name in cls.model_computed_fields and _list_class_children(cls)[key]:
             yield key, getattr(model, name)

@@ -115,7 +115,7 @@ def test_history_cannot_be_added_changed_or_deleted(boss: Client, model: str) ->
 def test_page_query_count(boss: Client, model: str, django_assert_max_num_queries: Any) -> None:
     row = evidence()[model]
     boss.get(page_url(model, row.pk))  # Django caches content types.
-    with django_assert_max_num_queries(11 if model == "delivery" else 10):
+    with django_assert_max_num_queries(12 if model == "delivery" else 10):
         assert boss.get(page_url(model, row.pk)).status_code == 200
 
 

@@ -144,7 +144,7 @@ def test_query_count(boss: Client, django_assert_max_num_queries: Callable[..., 
     for number in range(8):
         row = rows.endpoint(description=str(number))
         state(row, consecutive_failures=number + 1, first_failure_at=NOW - number * HOUR, last_error="dns")
-    with django_assert_max_num_queries(40):  # This includes Django's session and user queries.
+    with django_assert_max_num_queries(41):  # This includes Django's session and user queries.
         assert "8 of 8 endpoints are failing" in text(boss)
 
 

@@ -291,6 +291,7 @@ def test_jobs(mine: Api) -> None:
         "failed": 0,
         "remaining": 7,
         "wait_reason": "queued",
+        "selection": None,
         "tenant_id": endpoint.tenant_id,
         "created_at": "2026-10-01T12:00:00.123Z",
         "started_at": None,

@@ -90,7 +90,8 @@ def retarget(
         "last_success_at": None,
         "tested_at": None,
     }
-    if state.has_worked:  # Without the success that followed it, the last failure would seem unresolved.
+    # Without the success that followed it, the last failure would seem unresolved.
+    if state.has_worked and not state.is_failing:
         columns |= {"last_failure_at": None, "last_error": ""}
     if must_verify_new_url():
         columns |= _require_verification(actor, endpoint, state, now)

@@ -1,15 +1,19 @@
 """The pages on personal data show the payloads that the app sends."""
 
+from datetime import timedelta
+
 import pytest
 from django.apps import apps
 from django.contrib.auth.models import User
 from django.db import connection, transaction
+from django.utils import timezone
 
 from tests.support.manual import read_payloads
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app import endpoints, erase_events, event_type, event_types
+from webhooks_app.actions.retention.prune import prune
 from webhooks_app.exceptions import InvalidRequest
-from webhooks_app.models import Job, OutboxEntry
+from webhooks_app.models import Attempt, Job, OutboxEntry
 
 pytestmark = pytest.mark.django_db(transaction=True)
 PAGE = "howto/personal-data.md"
@@ -85,6 +89,14 @@ def test_redaction_drops_and_hashes_fields(run_example, send):
     run_example("howto/personal-data.md", "REDACT")
     EndpointFactory(tenant_id="acme")
     assert send(emitted, emitted) == [received, received]
+
+
+def test_payloads_are_removed_after_their_own_period(run_example, send):
+    run_example("howto/personal-data.md", "PAYLOAD_RETENTION_DAYS")
+    EndpointFactory(tenant_id="acme")
+    send(PAID)
+    assert [prune(now=timezone.now() + timedelta(days=days)).payloads for days in (6, 8)] == [0, 1]
+    assert (OutboxEntry.objects.count(), Attempt.objects.count()) == (0, 1)
 
 
 def test_converter_cannot_fill_in_a_withheld_field(run_example, send):

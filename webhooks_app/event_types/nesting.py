@@ -56,7 +56,7 @@ def list_data_classes(data: object, schema_classes: Iterable[Any]) -> set[Nested
     found: set[NestedClass] = set()
 
     def visit(value: Any, prefix: str, nodes: list[Any], parent_ids: tuple[int, ...]) -> None:
-        if type(value) in _SCALARS or id(value) in parent_ids:
+        if type(value) in _SCALARS or id(value) in parent_ids or (not nodes and _is_plain(value)):
             return
         parent_ids = (*parent_ids, id(value))
         if serializer := get_serializer(value):
@@ -78,6 +78,13 @@ def list_data_classes(data: object, schema_classes: Iterable[Any]) -> set[Nested
 
     visit(data, "", [root for cls in schema_classes for root in _list_roots(cls)], ())
     return found
+
+
+def _is_plain(value: Any) -> bool:
+    """Return whether a value has only built-in types. This is much faster than a visit."""
+    if type(value) in (dict, list):
+        return all(map(_is_plain, value.values() if type(value) is dict else value))
+    return type(value) in _SCALARS
 
 
 def _list_roots(schema_class: Any) -> list[Any]:

@@ -82,6 +82,8 @@ def get_due_stage(
     )
     if stage is not None:
         return stage
+    if condition.failing_since and not notified_stage:  # The email about the failures will count the events.
+        return None
     if condition.missed_since is None or (emailed_at and now - emailed_at < MISSED_INTERVAL):
         return None
     delay = MISSED_INTERVAL if condition.has_retries else FAILING_DELAY

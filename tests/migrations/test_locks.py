@@ -11,10 +11,11 @@ from .statements import collected, harmful
 # Empty tables may be locked.
 FIRST = 1
 DROPPED = re.compile("DROP (TABLE|INDEX|CONSTRAINT)")
-# These lock only the rows of canceled events, and the jobs of one kind.
+# These lock only the rows of canceled events, the jobs of one kind, and one mark.
 LOCKS_FEW_ROWS = re.compile(
     r'UPDATE \S+ SET "expires_at" = \S+ WHERE \S+"cancelled_at" IS NOT NULL'
     r'|DELETE FROM "webhooks_app_job" WHERE \S+"kind" = %s'
+    r'|DELETE FROM "webhooks_app_pipelinelock" WHERE \S+"name" = %s'
 )
 EVENT = 'ALTER TABLE "webhooks_app_event"'
 

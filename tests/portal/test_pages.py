@@ -187,7 +187,7 @@ def list_page_queries(queries: CaptureQueriesContext) -> list[str]:
 def test_pages_stay_within_query_and_size_budgets(
     customer_client: Client, settings: Any, is_moved: bool
 ) -> None:
-    """A page uses at most 18 queries, including sessions and rate limits, and 60 kB after gzip.
+    """A page uses at most 19 queries, including sessions, rate limits and a pause, and 60 kB after gzip.
 
     An endpoint's page needs one more query for its waits. The missed events need six more if the header has
     to check a possible stall, and one for the retention period if there are none. A recovery needs three
@@ -207,7 +207,7 @@ def test_pages_stay_within_query_and_size_budgets(
     assert {
         name: each
         for name, each in heaviest.items()
-        if each[0] > {"webhook": 19, "missed": 25, "recover": 21}.get(name, 18) or each[1] > 60_000
+        if each[0] > {"webhook": 20, "missed": 26, "recover": 22}.get(name, 19) or each[1] > 60_000
     } == {}
 
 
